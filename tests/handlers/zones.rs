@@ -8,7 +8,7 @@ use std::time::Duration;
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_fixture::{Broker, Cluster};
 use corelog_harness::kafka::Connection;
-use corelog_harness::zones::load::batch;
+use corelog_harness::zones::records::batch;
 use corelog_harness::zones::{leader, leader_in};
 use corelog_harness::{http, wait};
 use corelog_steps::deployment::Deployment;

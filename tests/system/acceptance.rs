@@ -90,15 +90,14 @@ impl Process {
     #[track_caller]
     fn verified_result(&mut self, brokers: usize, generators: usize) -> Value {
         let result = self.result();
-        let verification = &result["verification"];
-        assert!(
-            verification["acknowledged"].as_u64() > Some(1_000),
-            "{result}"
-        );
+        assert!(result["acknowledged"].as_u64() > Some(1_000), "{result}");
+        let group = &result["groups"][0];
         for count in [
-            &verification["missing"],
-            &verification["out_of_order"],
-            &result["corrupt"],
+            &group["unread"],
+            &group["expired"],
+            &group["out_of_order"],
+            &group["duplicates"],
+            &group["corrupt"],
             &result["unacknowledged"],
         ] {
             assert_eq!(*count, 0, "{result}");
@@ -129,6 +128,13 @@ fn corelog(arguments: &str) -> Command {
 
 fn start(arguments: &str) -> Process {
     Process::start(&mut corelog(arguments))
+}
+
+/// The zones that were down during the peak.
+fn stopped_zones(result: &Value) -> &[Value] {
+    let mut phases = result["phases"].as_array().unwrap().iter();
+    let peak = phases.find(|phase| phase["name"] == "peak").unwrap();
+    peak["stopped_zones"].as_array().unwrap()
 }
 
 fn wait_for_cleanup(connection: &str) {
@@ -244,7 +250,7 @@ fn secured_cluster_is_verified_and_left_clean() {
     start(&format!("bench acceptance --scale 10 {connection}")).assert_fails("to spare");
 
     let interrupted = start(&format!("{run} --time-scale 0.05"));
-    agent.wait_for_log("started the acceptance run");
+    agent.wait_for_log("started the scenario run");
     interrupted.signal("-INT");
     interrupted.assert_fails("interrupted");
 
@@ -266,7 +272,7 @@ fn local_cluster_is_the_default_and_the_stop_command_must_stop_a_zone() {
         false
     );
     let result = Process::start(corelog(&run).arg("kill -9 $ZONE_PID")).verified_result(3, 1);
-    assert_eq!(result["stopped_zones"].as_array().unwrap().len(), 1);
+    assert_eq!(stopped_zones(&result).len(), 1);
 }
 
 #[test]
@@ -301,7 +307,7 @@ fn agents_on_other_hosts_verify_every_record_while_a_zone_stops() {
     ));
     let mut coordinator = Process::start(command.arg("--start-zone=echo a > started"));
 
-    assert_eq!(coordinator.verified_result(3, 2)["stopped_zones"][0], "a");
+    assert_eq!(stopped_zones(&coordinator.verified_result(3, 2))[0], "a");
     assert_eq!(coordinator.read("started"), "a\n");
     wait_for_cleanup(&connection);
 }

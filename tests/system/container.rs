@@ -8,7 +8,8 @@ use corelog_harness::http::Connection;
 use corelog_harness::message_api;
 use corelog_harness::scratch::Scratch;
 use corelog_harness::zones::TestCluster;
-use corelog_harness::zones::load::Load;
+
+use crate::load::Load;
 
 const WARNING: &str = "falling back to epoll";
 

@@ -33,6 +33,7 @@ mod http;
 mod kafka;
 mod kafka_tools;
 mod languages;
+mod load;
 mod logging;
 mod mirror;
 mod native_client;

@@ -6,7 +6,7 @@ use std::process::{Child, Command, Output, Stdio};
 
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_harness::broker::{Broker, binary};
-use corelog_harness::zones::load::{self, Load};
+use corelog_harness::zones::records;
 use corelog_harness::{http, wait};
 use corelog_steps::delivery::payloads;
 use corelog_steps::delivery::transactions::create_sparse_topic;
@@ -22,6 +22,7 @@ use corelog_wire::{
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
+use crate::load::Load;
 use crate::security::Setup;
 
 /// A `corelog mirror` process, which is killed on drop.
@@ -544,7 +545,7 @@ fn mirror_copies_backlogs_of_local_tiered_and_compacted_topics() {
     wait_until_copied(&source, &target);
     for topic in ["local", "tiered"] {
         let [original, copy] = [&source, &target]
-            .map(|fixture| load::read(&fixture.cluster.addresses(), topic, 0, end + 1));
+            .map(|fixture| records::read(&fixture.cluster.addresses(), topic, 0, end + 1));
         assert!(original == copy, "topic {topic} differs");
     }
     assert_eq!(read(&target, "prices", 4), read(&source, "prices", 4));
@@ -840,7 +841,7 @@ fn mirror_stops_if_the_source_loses_copied_records() {
     // Both clusters now have the same offsets.
     assert_eq!(status(&source, &target)[0]["state"], "diverged");
     assert!(fail("switchover *", &source, &target).contains("the source has lost"));
-    let stored = load::read(&target.cluster.addresses(), "orders", 0, 2);
+    let stored = records::read(&target.cluster.addresses(), "orders", 0, 2);
     assert_eq!(stored, [(0, "kept".into()), (1, "lost".into())]);
     succeed("promote * --force", None, &target);
     let failback = command("failback * --json", Some(&target), &source).output();
@@ -1197,7 +1198,7 @@ fn mirror_stores_each_record_once_despite_crashes_and_a_second_process() {
     drop(mirrors);
     for (partition, end) in (0..).zip(copied(&source)) {
         let [original, copy] = [&source, &target].map(|fixture| {
-            load::read(
+            records::read(
                 &fixture.cluster.addresses(),
                 "orders",
                 partition,

@@ -13,11 +13,13 @@ use corelog_harness::kafka::Connection;
 use corelog_harness::network::Network;
 use corelog_harness::power_cut::{self, PowerCut};
 use corelog_harness::scratch::Scratch;
-use corelog_harness::zones::load::{Load, ProducerHistory, batch, read, value};
+use corelog_harness::zones::records::{batch, read, value};
 use corelog_harness::zones::slow_links::SlowLinks;
 use corelog_harness::zones::{BrokerSpec, TestCluster, get_json, leader, partition_states};
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
+
+use crate::load::{Load, ProducerHistory};
 
 const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 6;

@@ -8,7 +8,7 @@ use corelog_fixture::Cluster;
 use corelog_harness::kafka::Connection;
 use corelog_harness::wait;
 use corelog_harness::zones::leader;
-use corelog_harness::zones::load::batch;
+use corelog_harness::zones::records::batch;
 use corelog_steps::message;
 use corelog_wire::*;
 use serde_json::json;

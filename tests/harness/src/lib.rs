@@ -5,7 +5,6 @@ pub mod broker;
 pub mod certificates;
 pub mod clients;
 pub mod container;
-pub mod crash;
 pub mod http;
 pub mod issuer;
 pub mod kafka;

@@ -3,21 +3,41 @@
 use std::fs;
 use std::time::Duration;
 
+use corelog_analysis::scenario::{Scenario, ScenarioResult, TopicSpec};
 use corelog_harness::broker::{Broker, Options};
-use corelog_harness::crash::ledger::History;
-use corelog_harness::crash::load::{Addresses, Load};
-use corelog_harness::crash::{PARTITIONS, TOPIC, check};
 use corelog_harness::http::Connection;
 use corelog_harness::object_store::files;
 use corelog_harness::power_cut::rng::SplitMix64;
 use corelog_harness::scratch::Scratch;
-use corelog_harness::{kafka, message_api, power_cut, wait};
+use corelog_harness::{power_cut, wait};
+use corelog_load::scenario::Background;
 use serde_json::json;
 
 use super::Disk;
+use crate::load::assert_passed;
 
+const TOPIC: &str = "crashes";
+const PARTITIONS: u32 = 4;
+/// Compacts each small segment as soon as it is closed.
+const COMPACTED: [(&str, &str); 3] = [
+    ("cleanup.policy", "compact"),
+    ("segment.ms", "100"),
+    ("min.cleanable.dirty.ratio", "0.01"),
+];
+/// The errors that producers may get while a broker stops or restarts.
+const TRANSIENT_ERRORS: [&str; 9] = [
+    "NOT_LEADER_OR_FOLLOWER",
+    "REQUEST_TIMED_OUT",
+    "LEADER_NOT_AVAILABLE",
+    "UNKNOWN_TOPIC_OR_PARTITION",
+    "KAFKA_STORAGE_ERROR",
+    "NOT_ENOUGH_REPLICAS",
+    "NOT_ENOUGH_REPLICAS_AFTER_APPEND",
+    "COORDINATOR_LOAD_IN_PROGRESS",
+    "THROTTLING_QUOTA_EXCEEDED",
+];
 /// Kills before starting over with an empty disk. This bounds the check after each kill, which
-/// reads all data while the load continues.
+/// reads all data.
 const KILLS_PER_DISK: u64 = 10;
 /// Power cuts before starting over with an empty disk.
 const POWER_CUTS_PER_DISK: u64 = 5;
@@ -30,33 +50,28 @@ fn crash_count() -> u64 {
     env_u64("CORELOG_CRASHES", 30)
 }
 
-fn addresses(broker: &Broker) -> Addresses {
-    Addresses {
-        kafka: broker.kafka_address(),
-        http: broker.http_address(),
-    }
+/// Creates the topic with these settings, and starts to load it.
+fn start_load(broker: &Broker, settings: &[(&str, &str)]) -> Background {
+    let settings = settings.iter();
+    let topic = TopicSpec {
+        partitions: PARTITIONS,
+        settings: settings
+            .map(|&(name, value)| (name.into(), value.into()))
+            .collect(),
+    };
+    let body = json!({ "name": TOPIC, "partitions": PARTITIONS, "settings": topic.settings });
+    let mut connection = Connection::open(&broker.http_address()).unwrap();
+    connection.post("/v1/topics", &body).unwrap();
+    let kafka = [broker.kafka_address()];
+    let http = [broker.http_address()];
+    let load = Background::start(Scenario::crashes(topic), TOPIC, &kafka, &http).unwrap();
+    load.wait_for_progress().unwrap();
+    load
 }
 
-fn create_topic(broker: &Broker) {
-    let mut http = Connection::open(&broker.http_address()).unwrap();
-    message_api::create_topic(&mut http, TOPIC, PARTITIONS.unsigned_abs()).unwrap();
-}
-
-/// Creates a topic that compacts each small segment as soon as it is closed.
-fn create_compacted_topic(broker: &Broker) {
-    let settings = json!({ "cleanup.policy": "compact", "segment.ms": "100", "min.cleanable.dirty.ratio": "0.01" });
-    let body = json!({ "name": TOPIC, "partitions": PARTITIONS, "settings": settings });
-    let mut http = Connection::open(&broker.http_address()).unwrap();
-    http.post("/v1/topics", &body).unwrap();
-}
-
-fn await_compaction(broker: &Broker) {
-    let mut connection = kafka::Connection::open(&broker.kafka_address()).unwrap();
+fn await_compaction(load: &Background) {
     wait::until("compaction has removed a record", || {
-        let records = check::read_partition(&mut connection, 0, &mut Vec::new()).unwrap();
-        (0..)
-            .zip(records)
-            .any(|(offset, record)| record.offset != offset)
+        load.check().unwrap().audit.unwrap().log.expired > 0
     });
 }
 
@@ -86,11 +101,14 @@ fn sleep_up_to(ms: u64, rng: &mut SplitMix64) {
     std::thread::sleep(Duration::from_millis(rng.below(ms + 1)));
 }
 
-/// Asserts that every write acknowledged before the last restart is present.
-fn assert_durable(broker: &Broker, load: &Load, acknowledged: &History, round: &str) {
-    let current = || load.ledger().history();
-    let violations = check::check(&broker.kafka_address(), acknowledged, &current).unwrap();
-    assert!(violations.is_empty(), "{round}:\n{}", violations.join("\n"));
+/// Asserts that every write that was acknowledged or read is present.
+#[track_caller]
+fn assert_durable(report: &ScenarioResult, round: &str) {
+    assert_passed(report, round);
+    for code in report.produce_errors.keys() {
+        assert!(TRANSIENT_ERRORS.contains(code), "{round}: {code}");
+    }
+    eprintln!("{round}: {} records verified", report.acknowledged);
 }
 
 #[test]
@@ -109,13 +127,11 @@ fn seeds(crashes_per_disk: u64) -> impl Iterator<Item = u64> {
 fn run_kills(seed: u64) {
     let mut rng = SplitMix64::new(seed);
     let mut broker = Broker::start(options(seed)).unwrap();
-    create_topic(&broker);
-    let load = Load::start(&addresses(&broker), seed);
+    let load = start_load(&broker, &[]);
     await_journal(&broker, seed);
     for round in 0..KILLS_PER_DISK {
         sleep_up_to(500, &mut rng);
         broker.kill9().unwrap();
-        let acknowledged = load.ledger().history();
         if rng.below(4) == 0 {
             // Kill the broker again during recovery.
             broker.spawn().unwrap();
@@ -123,18 +139,10 @@ fn run_kills(seed: u64) {
             broker.kill9().unwrap();
         }
         let ready_after = broker.restart().unwrap();
-        assert_durable(
-            &broker,
-            &load,
-            &acknowledged,
-            &format!("disk {seed}, kill {round}"),
-        );
-        let stored = acknowledged.stored.len();
-        eprintln!(
-            "disk {seed}, kill {round}: {stored} records verified, ready after {ready_after:?}"
-        );
+        let round = format!("disk {seed}, kill {round}, ready after {ready_after:?}");
+        assert_durable(&load.check().unwrap(), &round);
     }
-    stop_and_verify(broker, load, seed);
+    stop_and_verify(broker, &load, seed);
 }
 
 #[test]
@@ -148,11 +156,10 @@ fn journal_is_replayed_with_another_core_count_and_its_corruption_stops_the_brok
         ..options(1)
     };
     let mut broker = Broker::start(with_cores(2)).unwrap();
-    create_topic(&broker);
-    let load = Load::start(&addresses(&broker), 1);
+    let load = start_load(&broker, &[]);
     await_journal(&broker, 1);
     broker.kill9().unwrap();
-    let history = load.stop().history();
+    load.stop().unwrap();
 
     let file = files(&journal)
         .into_iter()
@@ -168,8 +175,8 @@ fn journal_is_replayed_with_another_core_count_and_its_corruption_stops_the_brok
 
     fs::write(&file, original).unwrap();
     let broker = Broker::start(with_cores(1)).unwrap();
-    let violations = check::check(&broker.kafka_address(), &history, &|| history.clone());
-    assert_eq!(violations.unwrap(), [""; 0]);
+    let report = load.audit(&[broker.kafka_address()]).unwrap();
+    assert_durable(&report, "after the replay");
 }
 
 #[test]
@@ -198,55 +205,30 @@ fn run_power_cuts(seed: u64, is_randomized: bool, is_compacted: bool) {
         ..power_cut::Options::default()
     });
     let mut broker = disk.start_broker_with(options(seed));
-    if is_compacted {
-        create_compacted_topic(&broker)
-    } else {
-        create_topic(&broker)
-    }
-    let load = Load::start(&addresses(&broker), seed);
+    let load = start_load(&broker, if is_compacted { &COMPACTED } else { &[] });
     await_journal(&broker, seed);
     if is_compacted {
-        load.ledger().permit_compaction();
-        await_compaction(&broker);
+        await_compaction(&load);
     }
     for round in 0..POWER_CUTS_PER_DISK {
         sleep_up_to(800, &mut rng);
         disk.power().cut();
         broker.kill9().unwrap();
-        let acknowledged = load.ledger().history();
         disk.power().restore();
         let ready_after = broker.restart().unwrap();
-        assert_durable(
-            &broker,
-            &load,
-            &acknowledged,
-            &format!("disk {seed}, power cut {round}"),
-        );
-        let stored = acknowledged.stored.len();
-        eprintln!(
-            "disk {seed}, power cut {round}: {stored} records verified, ready after {ready_after:?}"
-        );
+        let round = format!("disk {seed}, power cut {round}, ready after {ready_after:?}");
+        assert_durable(&load.check().unwrap(), &round);
     }
-    stop_and_verify(broker, load, seed);
+    stop_and_verify(broker, &load, seed);
 }
 
 /// Stops the load and verifies all data before and after a clean shutdown.
-fn stop_and_verify(mut broker: Broker, load: Load, seed: u64) {
-    assert!(
-        load.ledger().stored_count() > 0,
-        "no record was acknowledged"
-    );
-    let ledger = load.stop();
-    let acknowledged = ledger.history();
-    for phase in ["at the end", "after a clean shutdown"] {
-        let current = || ledger.history();
-        let violations = check::check(&broker.kafka_address(), &acknowledged, &current).unwrap();
-        assert!(
-            violations.is_empty(),
-            "seed {seed} {phase}:\n{}",
-            violations.join("\n")
-        );
-        assert!(broker.stop().unwrap().success());
-        broker.restart().unwrap();
-    }
+fn stop_and_verify(mut broker: Broker, load: &Background, seed: u64) {
+    assert_durable(&load.finish().unwrap(), &format!("disk {seed} at the end"));
+    assert!(broker.stop().unwrap().success());
+    broker.restart().unwrap();
+    let report = load.audit(&[broker.kafka_address()]).unwrap();
+    assert_durable(&report, &format!("disk {seed} after a clean shutdown"));
+    assert!(broker.stop().unwrap().success());
+    broker.restart().unwrap();
 }

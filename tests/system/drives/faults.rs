@@ -11,7 +11,6 @@ use corelog_harness::loop_disk::LoopDisk;
 use corelog_harness::power_cut::{self, PowerCut};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
-use corelog_harness::zones::load::Load;
 use corelog_harness::zones::{TestCluster, get_json};
 use corelog_wire::{DescribeLogDirsRequest, ErrorCode};
 use serde_json::json;
@@ -21,6 +20,7 @@ use super::{
     move_replica, set_seed, start_load, start_standalone, start_zones,
 };
 use crate::is_long;
+use crate::load::Load;
 
 /// Starts a cluster in which broker 1 leads a partition on each drive.
 fn start_leading(faulty: &Path, good: &Path) -> (TestCluster, Load) {

@@ -14,8 +14,9 @@ use corelog_client::api::drives::{Drive, DriveList};
 use corelog_harness::broker::{Broker, Options, binary};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
-use corelog_harness::zones::load::Load;
 use corelog_harness::zones::{BrokerSpec, TestCluster, get_json};
+
+use crate::load::Load;
 
 const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 4;

@@ -6,13 +6,13 @@ use std::time::Duration;
 use corelog_harness::broker::{Broker, Options};
 use corelog_harness::loop_disk::LoopDisk;
 use corelog_harness::network::Network;
-use corelog_harness::zones::load::Load;
 use corelog_harness::zones::{BrokerSpec, TestCluster, metadata};
 use corelog_harness::{threads, wait};
 use corelog_node::data_directory::format_drive;
 
 use super::{TOPIC, cli, get, wait_for_metric, wait_until_healthy};
 use crate::is_long;
+use crate::load::Load;
 
 const PARTITIONS: i32 = 3;
 

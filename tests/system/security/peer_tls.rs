@@ -12,13 +12,13 @@ use corelog_harness::certificates::{Authority, Identity};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
 use corelog_harness::zones::TestCluster;
-use corelog_harness::zones::load::Load;
 use corelog_steps::security::tls::failures;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConnection, ServerConfig, ServerConnection, StreamOwned};
 
 use super::tls::{assert_start_fails, new_broker, set_identity};
+use crate::load::Load;
 
 /// Sizes of the messages of the peer handshake.
 pub(super) const CHALLENGE_BYTES: usize = 28;

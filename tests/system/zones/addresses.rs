@@ -5,12 +5,12 @@ use std::net::TcpListener;
 use corelog_harness::broker::free_ports;
 use corelog_harness::kafka::Connection;
 use corelog_harness::wait;
-use corelog_harness::zones::load::Load;
 use corelog_harness::zones::{BrokerSpec, TestCluster};
 use corelog_wire::FindCoordinatorRequest;
 
 use super::recovery::corelog;
 use super::{PARTITIONS, TOPIC, start_cluster};
+use crate::load::Load;
 
 /// Restarts all brokers with these peer addresses, and with all of them as seeds.
 fn restart_at(zones: &mut TestCluster, addresses: &[String]) {

@@ -22,13 +22,14 @@ use corelog_harness::http;
 use corelog_harness::kafka::Connection;
 use corelog_harness::message_api;
 use corelog_harness::wait;
-use corelog_harness::zones::load::{Load, ProducerHistory};
 use corelog_harness::zones::{TestCluster, leader, partition_states};
 use corelog_wire::{
     AlterPartitionReassignmentsRequest, ElectLeadersRequest, ElectLeadersTopic, ErrorCode,
     ListPartitionReassignmentsRequest, ReassignablePartition, ReassignableTopic,
 };
 use serde_json::{Value, json};
+
+use crate::load::{Load, ProducerHistory};
 
 const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 6;

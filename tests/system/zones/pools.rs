@@ -4,8 +4,9 @@ use std::process::Command;
 
 use corelog_harness::broker::binary;
 use corelog_harness::wait;
-use corelog_harness::zones::load::Load;
 use corelog_harness::zones::{BrokerSpec, TestCluster};
+
+use crate::load::Load;
 
 #[test]
 fn tenant_moves_to_its_pool_under_load() {

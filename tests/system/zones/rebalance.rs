@@ -3,12 +3,12 @@
 use corelog_harness::broker::{Broker, Options};
 use corelog_harness::network::Isolation;
 use corelog_harness::wait;
-use corelog_harness::zones::load::Load;
 use corelog_harness::zones::{BrokerSpec, TestCluster, get_json, partition_states};
 use serde_json::json;
 
 use super::TOPIC;
 use super::recovery::corelog;
+use crate::load::Load;
 
 /// Runs a `cluster` command, again if the controller changes meanwhile.
 fn run(broker: &Broker, command: &str) -> String {

@@ -10,12 +10,13 @@ use corelog_harness::broker::{Broker, binary};
 use corelog_harness::kafka::Connection;
 use corelog_harness::power_cut::{self, PowerCut};
 use corelog_harness::wait;
-use corelog_harness::zones::load::{Load, batch, read, value};
+use corelog_harness::zones::records::{batch, read, value};
 use corelog_harness::zones::{BrokerSpec, TestCluster, cluster_status, leader};
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
 use super::{PARTITIONS, TOPIC, start_cluster};
+use crate::load::Load;
 
 /// Runs a command and returns its standard output, or its standard error if it fails.
 pub fn corelog(arguments: &str, data_dir: Option<&Path>) -> Result<String, String> {

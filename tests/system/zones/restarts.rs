@@ -9,7 +9,7 @@ use corelog_client::core::{ConsumerSettings, ProducerSettings, StartAt};
 use corelog_client::tokio::{Client, Consumer, Producer};
 use corelog_client::transport::ClientSettings;
 use corelog_harness::broker::{Broker, binary};
-use corelog_harness::zones::load::{Load, batch};
+use corelog_harness::zones::records::batch;
 use corelog_harness::zones::{TestCluster, leader};
 use corelog_harness::{http, wait};
 use corelog_steps::delivery::kafka::{self as share, Member};
@@ -18,6 +18,7 @@ use corelog_wire::{ErrorCode, PartitionProduceData, ProduceRequest, TopicProduce
 use serde_json::{Value, json};
 
 use super::{PARTITIONS, TOPIC, print_longest_gap, start_cluster};
+use crate::load::Load;
 
 fn cluster_command(zones: &TestCluster, command: &str, index: usize) {
     let output = Command::new(binary().unwrap())

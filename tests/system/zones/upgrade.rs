@@ -15,11 +15,11 @@ use corelog_engine::metadata::TEST_LEVEL_TOPIC;
 use corelog_harness::broker::{Broker, binary};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
-use corelog_harness::zones::load::Load;
 use corelog_harness::zones::{TestCluster, get_json};
 use serde_json::{Value, json};
 
 use super::{PARTITIONS, TOPIC, print_longest_gap};
+use crate::load::Load;
 
 const KEYS: usize = 50;
 

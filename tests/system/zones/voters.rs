@@ -1,12 +1,12 @@
 //! The votes of the controller quorum follow the members of the cluster.
 
 use corelog_harness::wait;
-use corelog_harness::zones::load::Load;
 use corelog_harness::zones::{BrokerSpec, TestCluster};
 use serde_json::{Value, json};
 
 use super::TOPIC;
 use super::recovery::corelog;
+use crate::load::Load;
 
 fn start(zones: &[&'static str]) -> TestCluster {
     let specs = zones.iter().copied().map(BrokerSpec::in_zone);

@@ -18,7 +18,7 @@ use super::api::{wait_for, wait_until};
 use super::checks::Rule;
 use super::cluster::BROKERS;
 use super::proxy::Hold;
-use super::round::{DUPLICATES, PARTITIONS, RECORDS_PER_S, Round};
+use super::round::{DUPLICATES, PARTITIONS, Round};
 use super::volume::Volume;
 
 /// How long a stale leader may try to commit a publish.
@@ -95,19 +95,19 @@ impl Round<'_> {
         let has_moved = |partitions: &Partitions| !partitions.leaders.contains(&self.victim);
         let partitions = self.wait_for_partitions("new leaders", self.observer, has_moved);
         let leaders = partitions.await?.leaders;
-        let before = self.acknowledged();
+        let before = self.acknowledged().await?;
         self.wait_for_progress().await?;
         Ok(format!(
             "the new leaders {leaders:?} acknowledged {} records",
-            self.acknowledged() - before
+            self.acknowledged().await? - before
         ))
     }
 
     /// Starts to hold traffic at a moment when no publish is in flight. Returns the state at that moment.
     async fn hold_when_idle(&self, hold: Hold) -> Result<Partitions, Error> {
-        self.set_rate(0.0);
-        let is_idle = async || Ok(self.load.borrow().pending_records() == 0);
-        wait_until("the producers to be idle", is_idle).await?;
+        if !Box::pin(self.load.lock().await.pause()).await? {
+            return Err(Error::new("timed out waiting for the producers to be idle"));
+        }
         // On a slow machine, an election may have replaced the leader since the setup.
         Box::pin(self.wait_until_victim_leads()).await?;
         self.cluster.scrape(&BROKERS).await?;
@@ -121,7 +121,7 @@ impl Round<'_> {
         let before = self.wait_for_partitions("an idle leader", self.victim, is_committed);
         let before = before.await?;
         self.cluster.hold(hold);
-        self.set_rate(RECORDS_PER_S);
+        self.begin_phase("fault", 1.0).await?;
         Ok(before)
     }
 
@@ -254,8 +254,7 @@ impl Round<'_> {
         if code == ErrorCode::NONE {
             self.observations.borrow_mut().stale_accepted += 1;
         } else {
-            let mut load = self.load.borrow_mut();
-            *load.produce_errors.entry(code.name()).or_default() += 1;
+            self.produce_errors.borrow_mut().push(code.name());
         }
         self.wait_for_progress().await?;
         Ok(format!(
@@ -325,7 +324,7 @@ impl Round<'_> {
             .filter(|id| *id != self.victim && self.features.is_none());
         let brokers = Vec::from_iter([self.victim].into_iter().chain(others));
         // A new phase measures the latency from here on.
-        self.set_rate(RECORDS_PER_S);
+        self.begin_phase("fault", 1.0).await?;
         for &broker in &brokers {
             self.cluster.stop(broker).await?;
             self.wait_for_progress().await?;
@@ -336,7 +335,7 @@ impl Round<'_> {
                 .await?;
             self.wait_for_progress().await?;
         }
-        let latency = self.load.borrow().current_ack_latency();
+        let latency = self.load.lock().await.ack_latency();
         Ok(format!(
             "the brokers {brokers:?} led nothing when they exited, and the leaders returned; ack p99 {} ms, maximum {} ms",
             latency.p99_us / 1_000,

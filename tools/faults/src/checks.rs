@@ -140,8 +140,8 @@ pub struct Observations {
 impl Observations {
     /// Returns a verdict for each of [`ASSERTIONS`].
     pub fn judge(&self) -> Vec<Verdict> {
-        let log = self.log;
-        let group = self.group;
+        let log = &self.log;
+        let group = &self.group;
         let describe = |counts: &[(u64, &str)]| -> Vec<String> {
             let counts = counts.iter().filter(|(count, _)| *count > 0);
             counts
@@ -151,6 +151,10 @@ impl Observations {
         let mut durable = describe(&[
             (log.unread + self.lost, "acknowledged records lost"),
             (log.corrupt + group.corrupt, "corrupt records"),
+            (
+                log.misplaced + group.misplaced,
+                "records at the wrong offset",
+            ),
             (self.unmirrored, "records missing or changed in the mirror"),
         ]);
         if self.acknowledged == 0 {
@@ -162,7 +166,7 @@ impl Observations {
         ]);
         let ordered = describe(&[
             (log.out_of_order, "records stored out of order"),
-            (log.duplicates, "records stored twice"),
+            (log.duplicates.max(group.duplicates), "records stored twice"),
             (group.out_of_order, "records consumed out of order"),
             (self.overtaking, "deliveries against the order of their key"),
         ]);
@@ -372,6 +376,10 @@ mod tests {
         );
         assert_eq!(
             failed(|observations| observations.log.corrupt = 1),
+            ["durable"]
+        );
+        assert_eq!(
+            failed(|observations| observations.log.misplaced = 1),
             ["durable"]
         );
         assert_eq!(failed(|observations| observations.lost = 1), ["durable"]);

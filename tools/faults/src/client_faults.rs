@@ -66,15 +66,15 @@ impl Round<'_> {
 
     pub async fn triple_rate(&self) -> Result<String, Error> {
         let started_at = Instant::now();
-        let before = self.acknowledged();
-        self.set_rate(3.0 * RECORDS_PER_S);
+        let before = self.acknowledged().await?;
+        self.begin_phase("peak", 3.0).await?;
         let rate = wait_for("the brokers to keep up with the peak", async || {
             let elapsed = started_at.elapsed();
-            let rate = (self.acknowledged() - before) as f64 / elapsed.as_secs_f64();
+            let rate = (self.acknowledged().await? - before) as f64 / elapsed.as_secs_f64();
             Ok((elapsed >= PEAK_DURATION && rate >= 2.7 * RECORDS_PER_S).then_some(rate))
         });
         let rate = rate.await?;
-        self.set_rate(RECORDS_PER_S);
+        self.begin_phase("after", 1.0).await?;
         Ok(format!(
             "the brokers acknowledged {rate:.0} instead of {RECORDS_PER_S} records per second"
         ))

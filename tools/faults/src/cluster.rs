@@ -13,6 +13,8 @@ use corelog_client::api::users::{CreateUserRequest, Role};
 use corelog_client::api::{Operation, operations};
 use corelog_client::tokio::Client;
 use corelog_cluster::{BrokerInfo, LocalClusterOptions, TemporaryCluster, TemporaryDirectory};
+use corelog_load::generators::Target;
+use corelog_load::scenario::RunningCluster;
 use corelog_tools::{Error, StopRequest};
 use rustix::process::Signal;
 
@@ -158,6 +160,19 @@ impl Cluster {
 
     pub fn bootstrap(&self) -> String {
         BROKERS.map(|id| self.broker(id).kafka).join(",")
+    }
+
+    /// The brokers as the admin of the first tenant reaches them over the Kafka protocol.
+    pub fn running(&self) -> RunningCluster {
+        let user = &self.security.users[0];
+        RunningCluster {
+            target: Target {
+                bootstrap: self.bootstrap(),
+                client: user.client.clone(),
+            },
+            http: Vec::new(),
+            admin: user.http.clone(),
+        }
     }
 
     /// Connects as the admin of the first tenant.

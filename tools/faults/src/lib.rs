@@ -1,6 +1,6 @@
 //! `bench faults`: the fault matrix, on a local three-zone cluster with security on.
 //!
-//! Each row runs a scenario's producers and consumer, a share worker and a fenced group (`round.rs`),
+//! Each row runs a scenario of the verified workload, a share worker and a fenced group (`round.rs`),
 //! and injects one fault from outside the brokers. It must find evidence that the fault happened.
 //! The same five assertions (`checks.rs`) then judge what the clients observed.
 // The futures of a row wrap the deeply nested ones of the client.
@@ -26,6 +26,7 @@ mod volume;
 use std::path::Path;
 use std::time::Duration;
 
+use corelog_analysis::scenario::ScenarioResult;
 use corelog_client::transport::ClientSettings;
 use corelog_tuning::calibration::Machine;
 use serde::Serialize;
@@ -107,8 +108,8 @@ pub struct RowResult {
     pub evidence: Option<String>,
     /// Why the row was not exercised to its end. It then has no evidence and no verdicts.
     pub error: Option<String>,
-    /// The acknowledged records of the background load.
-    pub acknowledged: u64,
+    /// The report of the background load, unless there is an `error`.
+    pub load: Option<ScenarioResult>,
     /// One verdict for each of [`ASSERTIONS`].
     pub verdicts: Vec<Verdict>,
     /// The duplicates, rejections and drops that clients saw.

@@ -2,17 +2,17 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use corelog_analysis::scenario::{GroupSpec, LoadSpec, Scenario, TopicSpec};
+use corelog_analysis::scenario::{GroupSpec, LoadSpec, Phase, Scenario, ScenarioResult, TopicSpec};
 use corelog_client::api::cluster::ClusterChange;
 use corelog_client::api::operations;
-use corelog_client::core::{ConsumerSettings, StartAt};
-use corelog_client::tokio::{Client, Consumer};
+use corelog_client::tokio::Client;
 use corelog_client::wire::FindCoordinatorRequest;
-use corelog_load::scenario::{Load, LoadTarget, Runner, SharedLoad, new_topic};
-use corelog_tools::Error;
+use corelog_load::generators::Generators;
+use corelog_load::scenario::{Runner, new_topic};
+use corelog_tools::{Error, StopRequest};
+use tokio::sync::Mutex;
 use tokio::task::{LocalSet, spawn_local};
 
 use super::api::{Api, wait_until, wait_within};
@@ -27,9 +27,7 @@ use super::{RowResult, TENANTS};
 pub const RECORDS_PER_S: f64 = 400.0;
 const PRODUCERS: u32 = 2;
 pub const PARTITIONS: u32 = 2;
-/// The readers of the background load, as groups of its delivery tracker.
-const GROUP: usize = 0;
-const AUDIT: usize = 1;
+const GROUP: &str = "billing";
 /// How long the metrics may take to agree with the clients. Share groups report them asynchronously.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(15);
 /// The controller declines a leader for a minute after it has failed to commit to the partition.
@@ -56,6 +54,7 @@ struct Outcome {
     /// What shows that the fault happened.
     evidence: String,
     observations: Observations,
+    load: ScenarioResult,
 }
 
 /// The increases of counters that the setup of a round caused.
@@ -75,7 +74,9 @@ pub struct Round<'a> {
     pub api: Api,
     /// The topic of the background load.
     pub topic: String,
-    pub load: SharedLoad,
+    pub load: Mutex<Runner>,
+    /// The error codes of Produce requests that the row sent itself.
+    pub produce_errors: RefCell<Vec<&'static str>>,
     pub jobs: Jobs,
     pub fenced: FencedGroup,
     /// The member that owns the partitions of `fenced`.
@@ -91,7 +92,7 @@ pub async fn run(cluster: &Cluster, plan: RoundPlan, features: Option<&Features>
     let RoundPlan { row, victim, .. } = plan;
     let started_at = Instant::now();
     let local = LocalSet::new();
-    let outcome = Box::pin(execute(cluster, plan, features, &local));
+    let outcome = Box::pin(execute(cluster, plan, features));
     let outcome = local.run_until(outcome).await;
     let mut result = RowResult {
         row: row.name,
@@ -104,9 +105,10 @@ pub async fn run(cluster: &Cluster, plan: RoundPlan, features: Option<&Features>
         Ok(Outcome {
             evidence,
             observations,
+            load,
         }) => {
             result.evidence = Some(evidence);
-            result.acknowledged = observations.acknowledged;
+            result.load = Some(load);
             result.verdicts = observations.judge();
             result.attributions = observations.attributions;
         }
@@ -135,11 +137,7 @@ pub async fn delete_topics(cluster: &Cluster, number: usize) {
     }
 }
 
-fn scenario(row: &Row, groups: &[&str]) -> Scenario {
-    let groups = groups.iter().map(|name| GroupSpec {
-        name: (*name).to_owned(),
-        consumers: 1,
-    });
+fn scenario(row: &Row) -> Scenario {
     Scenario {
         description: row.name.to_owned(),
         brokers: BROKERS.len() as u16,
@@ -155,10 +153,14 @@ fn scenario(row: &Row, groups: &[&str]) -> Scenario {
             record_bytes: 1_000,
             batch_bytes: 64 << 10,
             linger_ms: 25,
+            ..LoadSpec::default()
         },
-        groups: groups.collect(),
-        phases: Vec::new(),
-        events: Vec::new(),
+        groups: vec![GroupSpec {
+            name: GROUP.to_owned(),
+            consumers: 1,
+            fetch_bytes_min: None,
+        }],
+        ..Scenario::default()
     }
 }
 
@@ -170,17 +172,12 @@ async fn execute(
         victim,
     }: RoundPlan,
     features: Option<&Features>,
-    local: &LocalSet,
 ) -> Result<Outcome, Error> {
     cluster.reset_counters().await?;
     let observer = victim % BROKERS.len() as u32 + 1;
     let api = cluster.user(0, observer);
-    let bootstrap = cluster.bootstrap();
-    let settings = &cluster.security.users[0].client;
     let topic = format!("orders-{number}");
-    let load = Load::new(&scenario(row, &["billing", "audit"]));
-    let load = Rc::new(RefCell::new(load));
-    let scenario = scenario(row, &["billing"]);
+    let scenario = scenario(row);
     let mut client = cluster.connect().await?;
     client.create_topic(&new_topic(&topic, &scenario)).await?;
 
@@ -196,20 +193,27 @@ async fn execute(
         None => None,
     };
 
-    let target = LoadTarget {
-        bootstrap: &bootstrap,
-        client: settings,
-        topic: &topic,
-    };
-    let mut runner = Runner::start(&scenario, target, client, &load, local).await?;
-    runner.warm_up(Some(RECORDS_PER_S)).await?;
+    let brokers = cluster.running();
+    // A signal cancels the whole row instead.
+    let stop = StopRequest::default();
+    let generators = Generators::default();
+    let mut runner = Box::pin(Runner::start(
+        scenario,
+        &topic,
+        &brokers,
+        &generators,
+        &stop,
+    ))
+    .await?;
+    Box::pin(runner.warm_up(Some(RECORDS_PER_S))).await?;
     let round = Round {
         cluster,
         victim,
         observer,
         api,
-        topic: topic.clone(),
-        load: Rc::clone(&load),
+        topic,
+        load: Mutex::new(runner),
+        produce_errors: RefCell::default(),
         jobs,
         fenced,
         owner,
@@ -220,7 +224,7 @@ async fn execute(
     // The joins so far must not explain a redelivery.
     cluster.scrape(&BROKERS).await?;
     let joins = cluster.metrics().increase(REBALANCES);
-    round.set_rate(RECORDS_PER_S);
+    round.begin_phase("steady", 1.0).await?;
     if matches!(row.target, Target::KilledLeader | Target::Leader) {
         Box::pin(round.make_victim_lead()).await?;
         cluster.scrape(&BROKERS).await?;
@@ -254,14 +258,18 @@ async fn execute(
     round.jobs.complete(&early).await?;
     round.jobs.drain(LONG_MS, &round.observations).await?;
     round.wait_for_progress().await?;
-    runner.drain().await?;
-    runner.wait_for_consumers().await;
-    round.audit().await?;
+    let load = {
+        let mut runner = round.load.lock().await;
+        Box::pin(runner.finish()).await?;
+        Box::pin(runner.audit(&brokers.target)).await?;
+        runner.report()
+    };
 
+    let setup = SetupCounts { joins, elections };
     let started_at = Instant::now();
     let attributions = loop {
         cluster.scrape(&BROKERS).await?;
-        let attributions = round.attribute(row, SetupCounts { joins, elections }, tasks.as_ref());
+        let attributions = round.attribute(row, &load, setup, tasks.as_ref());
         if attributions.iter().all(Attribution::holds) || started_at.elapsed() > METRICS_TIMEOUT {
             break attributions;
         }
@@ -271,17 +279,17 @@ async fn execute(
     if let Some(tasks) = tasks {
         tasks.delete().await;
     }
-    let load = load.borrow();
     let observations = Observations {
-        acknowledged: load.acknowledged(),
-        log: load.group_result(AUDIT),
-        group: load.group_result(GROUP),
+        acknowledged: load.acknowledged,
+        log: load.audit.clone().unwrap_or_default().log,
+        group: load.groups[0].delivery.clone(),
         attributions,
         ..round.observations.take()
     };
     Ok(Outcome {
         evidence,
         observations,
+        load,
     })
 }
 
@@ -312,22 +320,29 @@ impl Round<'_> {
 
     /// The consumer group of the background load.
     fn group(&self) -> String {
-        format!("{}-billing", self.topic)
+        format!("{}-{GROUP}", self.topic)
     }
 
-    pub fn set_rate(&self, records_per_s: f64) {
-        let mut load = self.load.borrow_mut();
-        load.begin_phase(Some(records_per_s), PRODUCERS);
+    /// Lets the producers publish at this multiple of the steady rate.
+    pub async fn begin_phase(&self, name: &str, publish: f64) -> Result<(), Error> {
+        let phase = Phase {
+            name: name.to_owned(),
+            publish,
+            ..Phase::default()
+        };
+        self.load.lock().await.begin_phase(&phase).await
     }
 
-    pub fn acknowledged(&self) -> u64 {
-        self.load.borrow().acknowledged()
+    pub async fn acknowledged(&self) -> Result<u64, Error> {
+        let mut runner = self.load.lock().await;
+        runner.poll().await?;
+        Ok(runner.acknowledged())
     }
 
-    /// Waits until as many records are acknowledged as were sent so far, and a hundred more.
+    /// Waits until as many records are acknowledged as were due so far, and a hundred more.
     pub async fn wait_for_progress(&self) -> Result<(), Error> {
-        let target = self.acknowledged() + self.load.borrow().pending_records() + 100;
-        let condition = async || Ok(self.acknowledged() >= target);
+        let target = self.acknowledged().await? + self.load.lock().await.outstanding() + 100;
+        let condition = async || Ok(self.acknowledged().await? >= target);
         wait_until("publishes to be acknowledged", condition).await
     }
 
@@ -422,23 +437,6 @@ impl Round<'_> {
         }
     }
 
-    /// Reads the whole log of the background load.
-    async fn audit(&self) -> Result<(), Error> {
-        let mut consumer =
-            Consumer::new(self.cluster.connect().await?, ConsumerSettings::default());
-        consumer
-            .assign_topic(&self.topic, StartAt::Earliest)
-            .await?;
-        wait_until("the end of the log", async || {
-            while let Some(batch) = consumer.next(100).await? {
-                let mut load = self.load.borrow_mut();
-                load.record_consumed(AUDIT, &batch, Instant::now());
-            }
-            Ok(consumer.is_at_end())
-        })
-        .await
-    }
-
     /// Declares something that only the clients of this row see, and its counter.
     pub fn record_event(&self, event: &str, seen: u64, metric: &str, rule: Rule) {
         self.events.borrow_mut().push(Attribution {
@@ -451,9 +449,18 @@ impl Round<'_> {
     }
 
     /// Matches what the clients saw with the latest scrapes.
-    fn attribute(&self, row: &Row, setup: SetupCounts, tasks: Option<&Jobs>) -> Vec<Attribution> {
+    fn attribute(
+        &self,
+        row: &Row,
+        load: &ScenarioResult,
+        setup: SetupCounts,
+        tasks: Option<&Jobs>,
+    ) -> Vec<Attribution> {
         let metrics = self.cluster.metrics();
-        let load = self.load.borrow();
+        let mut produce_errors = load.produce_errors.clone();
+        for code in self.produce_errors.borrow().iter() {
+            *produce_errors.entry(code).or_default() += 1;
+        }
         let mut all = self.events.borrow().clone();
         for event in &mut all {
             event.counted = event
@@ -496,7 +503,7 @@ impl Round<'_> {
             );
         }
         let mut codes = metrics.label_values("corelog_produce_errors_total", "code");
-        codes.extend(load.produce_errors.keys().map(|code| (*code).to_owned()));
+        codes.extend(produce_errors.keys().map(|code| (*code).to_owned()));
         let at_most = |unseen_max| {
             self.features
                 .map_or(Rule::AtMost { unseen_max }, |_| Rule::Client)
@@ -508,11 +515,11 @@ impl Round<'_> {
         };
         for code in codes {
             let metric = format!("corelog_produce_errors_total{{code=\"{code}\"}}");
-            let seen = load.produce_errors.get(code.as_str()).copied().unwrap_or(0);
+            let seen = produce_errors.get(code.as_str()).copied().unwrap_or(0);
             let counted = metrics.increase(&metric);
             add("Produce error", seen, Some(&metric), counted, rule);
         }
-        let resent = load.lost_responses + load.produce_errors.values().sum::<u64>();
+        let resent = load.lost_responses + produce_errors.values().sum::<u64>();
         let counted = metrics.increase(DUPLICATES);
         add(
             "batch sent again",
@@ -526,19 +533,16 @@ impl Round<'_> {
         let mut add_rebalance = |event: &str, seen| {
             add(event, seen, Some(REBALANCES), rebalances, Rule::Cause);
         };
-        add_rebalance(
-            "record consumed again",
-            load.group_result(GROUP).redelivered,
-        );
-        add_rebalance("stale commit of the consumer", load.stale_commits);
+        add_rebalance("record consumed again", load.groups[0].delivery.redelivered);
+        add_rebalance("stale commit of the consumer", load.groups[0].stale_commits);
 
         // An error without records is one of the consumer. Only the failure of a broker explains it.
         let failover = (row.target != Target::Clients).then_some(ELECTIONS);
         let elections = metrics.increase(ELECTIONS).saturating_sub(setup.elections);
-        for (message, _) in load.errors().filter(|(_, records)| **records == 0) {
+        for (message, _) in load.errors.iter().filter(|(_, records)| **records == 0) {
             add(message, 1, failover, elections, Rule::Cause);
         }
-        for (message, records) in load.errors().filter(|(_, records)| **records > 0) {
+        for (message, records) in load.errors.iter().filter(|(_, records)| **records > 0) {
             add(message, *records, None, 0, Rule::Cause);
         }
 

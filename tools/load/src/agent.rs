@@ -14,11 +14,11 @@ use tokio::sync::Mutex;
 use tokio::task::{AbortHandle, JoinSet, LocalSet};
 use tokio::time::{sleep, timeout};
 
-use crate::acceptance::VerifiedLoad;
 use crate::generators::channel::Channel;
 use crate::generators::workers::{Load, Workers};
 use crate::generators::{AgentSecret, Greeting, Job, Target, VERSION};
 use crate::publish::PublishLoad;
+use crate::scenario::ScenarioLoad;
 
 /// Maximum unfinished handshakes. A further one replaces the oldest, so that silent peers cannot lock a coordinator out.
 const HANDSHAKES_MAX: usize = 64;
@@ -141,7 +141,7 @@ impl Agent {
         let threads = job.share.threads.len();
         let mut workers = match job.name.as_str() {
             PublishLoad::NAME => self.spawn::<PublishLoad>(&job)?,
-            VerifiedLoad::NAME => self.spawn::<VerifiedLoad>(&job)?,
+            ScenarioLoad::NAME => self.spawn::<ScenarioLoad>(&job)?,
             name => return Err(io::Error::other(format!("unknown load {name:?}"))),
         };
         (self.log)(&format!("started the {} run of {peer}", job.name));
@@ -149,11 +149,11 @@ impl Agent {
         let mut finished = 0;
         loop {
             // The coordinator polls until the slowest agent has finished, and then disconnects.
-            let stage = match channel.receive(REQUEST_BYTES_MAX).await {
+            let command = match channel.receive(REQUEST_BYTES_MAX).await {
                 Err(_) if finished == threads => return Ok(()),
-                stage => stage?,
+                command => command?,
             };
-            let sample = workers.poll(stage).map_err(io::Error::other)?;
+            let sample = workers.poll(command).map_err(io::Error::other)?;
             finished += sample.finished as usize;
             channel.send(&Ok::<_, String>(sample)).await?;
         }

@@ -1,13 +1,13 @@
-//! Load generators, for `corelog bench`, `corelog tune calibrate` and the fault matrix.
+//! Load generators, for `corelog bench`, `corelog tune calibrate`, the fault matrix and the system tests.
 //!
 //! All records come from [`corelog_tuning::workload`], and follow the open-loop schedule in `schedule.rs`. There are two ways to send them:
 //!
 //! - [`publish`] measures what brokers sustain. It sends prebuilt batches over plain connections, so
 //!   that a record costs it almost nothing, and does not verify them.
-//! - [`scenario`] and [`acceptance`] check what an application receives. They send self-identifying records through
-//!   the native client, and verify each one that a group consumes.
+//! - [`scenario`] checks what an application receives. It sends self-identifying records through
+//!   the native client, and verifies each one that a group consumes.
 //!
-//! [`generators`] spreads [`publish`] and [`acceptance`] over threads and hosts.
+//! [`generators`] spreads both over threads and hosts.
 //!
 //! Measurements are blocking, non-generic functions. Generic and async code is compiled in the
 //! calling crate, and the command line is not optimized. Argument parsing, file formats and
@@ -17,7 +17,6 @@
 #![recursion_limit = "256"]
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
-pub mod acceptance;
 pub mod agent;
 pub mod calibration;
 pub mod consume;

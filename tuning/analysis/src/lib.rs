@@ -3,7 +3,6 @@
 //! This crate selects the measurements and interprets their results. The measurements run in
 //! `corelog-hardware`, which exercises the same code as a broker, and in `corelog-load`.
 
-pub mod acceptance;
 pub mod core_cost;
 pub mod disk;
 pub mod net;

@@ -1,14 +1,15 @@
-//! The record generator and the record checker that all benchmarks, the fault matrix and the crash and zone tests share.
+//! The records of all benchmarks, and the ledger that verifies them.
 //!
-//! [`RecordGenerator`] writes values that identify their producer and sequence. [`DeliveryTracker`] classifies each record that is
-//! read back, and [`spans`] verifies a run that is spread over hosts.
-//! The simulator's checkers and the load of third-party clients are independent of them, so that they cannot share a fault.
+//! [`RecordGenerator`] writes values that identify their producer and sequence. Clients note what they send and read in a
+//! [`Ledger`], which [`Ledger::verify`] judges. The simulator's checkers and the load of third-party clients are independent
+//! of this module, so that they cannot share a fault.
 
-mod delivery;
+mod ledger;
 mod record;
-pub mod spans;
 #[cfg(test)]
 mod tests;
+mod verification;
 
-pub use self::delivery::{DeliveryResult, DeliveryTracker, ReadOutcome, RecordPosition};
-pub use self::record::{RECORD_BYTES_MIN, RecordGenerator, RecordId, splitmix64};
+pub use self::ledger::{AckRecorder, Entry, Ledger, Mark, ReadRecorder, Reader, Span, Stream};
+pub use self::record::{RecordGenerator, RecordId, splitmix64};
+pub use self::verification::{DeliveryResult, KeyOf};

@@ -3,17 +3,15 @@
 
 /// Number of distinct start positions in the filler buffer from which values are sliced.
 const FILLER_BYTES: usize = 4_096;
-/// Minimum value size, which fits the producer index and the sequence number.
-pub const RECORD_BYTES_MIN: u64 = 12;
 /// Size of the producer index and sequence number at the start of each value.
-const HEADER_BYTES: usize = RECORD_BYTES_MIN as usize;
+const HEADER_BYTES: usize = 12;
 
 /// The identity of a record, which its value starts with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordId {
     /// The index of the producer.
     pub producer: u32,
-    /// The number of records that the producer sent before this one.
+    /// Distinguishes the records of the producer, and increases with each.
     pub sequence: u64,
 }
 

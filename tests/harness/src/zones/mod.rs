@@ -1,6 +1,6 @@
 //! A multi-zone cluster of real broker processes for failure tests.
 
-pub mod load;
+pub mod records;
 pub mod slow_links;
 
 use std::fs;

@@ -259,7 +259,12 @@ fn assertion_table(rows: &[Vec<&RowResult>]) -> Table {
                 "{:.1}",
                 runs.iter().map(|run| run.seconds).sum::<f64>()
             )),
-            cell(runs.iter().map(|run| run.acknowledged).sum::<u64>()),
+            cell(
+                runs.iter()
+                    .flat_map(|run| &run.load)
+                    .map(|load| load.acknowledged)
+                    .sum::<u64>(),
+            ),
             verdict(runs.iter().all(|run| run.error.is_none())),
             durable,
             complete,

@@ -6,6 +6,7 @@ mod agent;
 mod faults;
 mod library;
 mod load;
+mod run_flags;
 mod scenario;
 mod scenario_report;
 

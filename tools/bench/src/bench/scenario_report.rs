@@ -28,22 +28,22 @@ pub fn result_text(result: &ScenarioResult) -> String {
     for AppliedEvent { at_s, description } in &result.events {
         text += &format!("\nafter {at_s:.1} s  {description}");
     }
-    for phase in &result.phases {
-        for (message, records) in &phase.errors {
-            text += &match records {
-                0 => format!("\n{}: {message}", phase.name),
-                _ => format!("\n{}: {records} records: {message}", phase.name),
-            };
-        }
-        if phase.generator_cpu > 0.9 {
-            text += &format!(
-                "\n{}: the load generator used {:.0}% of a CPU and was the bottleneck",
-                phase.name,
-                phase.generator_cpu * 100.0
-            );
-        }
+    for (message, records) in &result.errors {
+        text += &match records {
+            0 => format!("\n{message}"),
+            _ => format!("\n{records} records: {message}"),
+        };
     }
-    text + "\n" + &verification_summary(result)
+    text += "\n";
+    for check in &result.verdict.checks {
+        let outcome = if check.passed { "pass" } else { "FAIL" };
+        text += &format!("\n{outcome}  {:<46} {}", check.name, check.measured);
+    }
+    text += &format!("\n\nBottleneck: {}", result.verdict.bottleneck);
+    for note in &result.notes {
+        text += &format!("\n{note}");
+    }
+    text
 }
 
 fn phases_table(phases: &[PhaseResult]) -> Table {
@@ -122,38 +122,4 @@ fn latency_cells(latency: &LatencySummary) -> [Cell; 4] {
         latency.max_us,
     ];
     columns.map(|us| cell(format!("{:.1}", us as f64 / 1e3)))
-}
-
-fn verification_summary(result: &ScenarioResult) -> String {
-    let mut text = format!("\n{} records were acknowledged", result.acknowledged);
-    if result.removed_by_retention > 0 {
-        text += &format!(
-            ", of which retention deleted {}",
-            result.removed_by_retention
-        );
-    }
-    for group in &result.groups {
-        let stats = &group.delivery;
-        text += &format!("\ngroup {} read {}", group.name, stats.records);
-        if stats.redelivered > 0 {
-            text += &format!(", plus {} redelivered", stats.redelivered);
-        }
-        if stats.expired > 0 {
-            text += &format!("; {} expired before it read them", stats.expired);
-        }
-        if stats.unread > 0 {
-            text += &format!("; {} missing", stats.unread);
-        }
-    }
-    text += match (result.violations.is_empty(), result.is_interrupted) {
-        (true, true) => "\ninterrupted; all consumed records were in order and unchanged",
-        (true, false) => {
-            "\nevery acknowledged record that had not expired was read, in order and unchanged"
-        }
-        (false, _) => "\nDATA VERIFICATION FAILED:",
-    };
-    for violation in &result.violations {
-        text += &format!("\n  {violation}");
-    }
-    text
 }

@@ -1,11 +1,11 @@
 //! Runs a load on many threads, in this process or in agents, and merges their results.
 //!
 //! An agent greets its coordinator and receives one job. The coordinator then sends the current stage
-//! several times a second, and the agent responds with its results since the previous one.
+//! and any new phase several times a second, and the agent responds with its results since the previous one.
 //!
 //! Invariants:
 //! 1. No message contains a credential or selects the brokers. An agent uses its own profile.
-//! 2. No message contains a point in time. Each host starts its schedule when it is told to, and
+//! 2. No message contains a time of day. Each host starts a phase when it is told to, and
 //!    measures latency on its own monotonic clock.
 //! 3. The threads of an agent end with the connection to its coordinator.
 
@@ -17,7 +17,7 @@ use std::fmt::Display;
 use std::io;
 use std::time::{Duration, Instant};
 
-use corelog_analysis::acceptance::{Busiest, Host};
+use corelog_analysis::scenario::{Busiest, Host};
 use corelog_tools::Error;
 use corelog_tuning::calibration::Machine;
 use corelog_tuning::host::current_machine;
@@ -28,12 +28,15 @@ pub use self::channel::AgentSecret;
 use self::channel::Channel;
 use self::sample::Sample;
 pub use self::workers::Target;
-use self::workers::{Load, Share, Stage, Workers};
+use self::workers::{Command, Load, Share, Stage, Workers};
+use crate::schedule::Rates;
 
 /// Both sides derive the load from a job, so they must be the same version.
 pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The interval between samples.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The same without agents, whose samples are expensive to encode.
+const LOCAL_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The same while the threads start or end.
 const WAIT_INTERVAL: Duration = Duration::from_millis(10);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -130,28 +133,29 @@ pub(crate) struct Coordinator {
     agents: Vec<Agent>,
     hosts: Vec<Host>,
     total: Sample,
+    /// The phase that begins with the next poll.
+    next_phase: Option<Rates>,
 }
 
 impl Coordinator {
     /// Starts the threads, and waits until all are connected to the cluster.
     pub async fn prepare<L: Load>(
-        generators: &Generators,
+        &mut self,
         load: &L,
         target: &Target,
         cluster_id: Option<&str>,
-    ) -> Result<Self, Error> {
-        let mut this = Self::connect(generators).await?;
-        let total_threads = this.threads();
+    ) -> Result<(), Error> {
+        let total_threads = self.threads();
         let share = |threads| Share {
             cluster_id: cluster_id.map(str::to_owned),
             threads,
             total_threads,
         };
-        if this.agents.is_empty() {
-            this.local = Workers::spawn(load, &share(0..total_threads), target)?;
+        if self.agents.is_empty() {
+            self.local = Workers::spawn(load, &share(0..total_threads), target)?;
         }
         let mut first = 0;
-        for (agent, host) in this.agents.iter_mut().zip(&this.hosts) {
+        for (agent, host) in self.agents.iter_mut().zip(&self.hosts) {
             let job = Job {
                 name: L::NAME.to_owned(),
                 load,
@@ -161,12 +165,12 @@ impl Coordinator {
             agent.receive::<()>().await?;
             first += host.threads;
         }
-        this.wait(Stage::Preparing, "connect", |total| total.ready)
-            .await?;
-        Ok(this)
+        self.wait(Stage::Preparing, "connect", |total| total.ready)
+            .await
     }
 
-    async fn connect(generators: &Generators) -> Result<Self, Error> {
+    /// Connects to the agents, which determine the number of threads.
+    pub async fn connect(generators: &Generators) -> Result<Self, Error> {
         let host = |name, machine: Machine| Host {
             name,
             threads: generators.threads.map_or(machine.cpus, u32::from).max(1),
@@ -216,13 +220,30 @@ impl Coordinator {
         })
     }
 
+    pub fn poll_interval(&self) -> Duration {
+        if self.agents.is_empty() {
+            LOCAL_POLL_INTERVAL
+        } else {
+            POLL_INTERVAL
+        }
+    }
+
+    /// Begins a phase with the next poll.
+    pub fn begin_phase(&mut self, rates: Rates) {
+        self.next_phase = Some(rates);
+    }
+
     /// Proceeds to `stage`, and returns the new results. Agents abandon a run that is not polled.
     pub async fn poll(&mut self, stage: Stage) -> Result<Sample, Error> {
+        let command = Command {
+            stage,
+            phase: self.next_phase.take(),
+        };
         // All agents are told before any response is awaited, so that they start together.
         for agent in &mut self.agents {
-            agent.send(&stage).await?;
+            agent.send(&command).await?;
         }
-        let mut sample = self.local.poll(stage)?;
+        let mut sample = self.local.poll(command)?;
         for agent in &mut self.agents {
             sample.merge(&agent.receive().await?)?;
         }
@@ -230,10 +251,9 @@ impl Coordinator {
         Ok(sample)
     }
 
-    /// Proceeds to `stage`, waits for the threads to end, and returns all results.
-    pub async fn finish(mut self, stage: Stage) -> Result<Sample, Error> {
-        self.wait(stage, "finish", |total| total.finished).await?;
-        Ok(self.total)
+    /// Proceeds to `stage`, and waits for the threads to end. The total is then complete.
+    pub async fn finish(&mut self, stage: Stage) -> Result<(), Error> {
+        self.wait(stage, "finish", |total| total.finished).await
     }
 
     async fn wait(

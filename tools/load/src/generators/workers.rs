@@ -12,17 +12,19 @@ use corelog_tools::{Error, StopRequest, block_on};
 use rustix::time::{ClockId, clock_gettime};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 use tokio::task::LocalSet;
 use tokio::time::sleep;
 
 use super::sample::{Sample, ThreadUsage};
+use crate::schedule::{PHASES_MAX, Rates, Timetable};
 
 /// Maximum threads of all hosts together.
 const THREADS_MAX: u32 = 1_024;
 /// Each thread has its own buffers, so this bounds the memory of a run by the size of its host.
 const THREADS_PER_CPU_MAX: usize = 4;
-/// Maximum spans of each kind in one sample, which bounds its message.
-const SPANS_PER_SAMPLE: usize = 20_000;
+/// Maximum entries of the ledger in one sample, which bounds its message.
+const ENTRIES_PER_SAMPLE: usize = 40_000;
 const USAGE_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a broker may take to learn of a new topic.
 const TOPIC_TIMEOUT: Duration = Duration::from_secs(10);
@@ -37,7 +39,7 @@ pub trait Load: Clone + Send + Serialize + DeserializeOwned + 'static {
     fn validate(&self) -> Result<f64, String>;
 
     /// Generates the share of one thread.
-    async fn run(&self, worker: &Worker) -> Result<(), Error>;
+    async fn run(&self, worker: &Arc<Worker>) -> Result<(), Error>;
 }
 
 /// The cluster under test, as one host reaches it.
@@ -47,6 +49,15 @@ pub struct Target {
     pub bootstrap: String,
     /// TLS and credentials.
     pub client: ClientSettings,
+}
+
+impl Target {
+    /// Moves the first address to the end, so that the next connection tries another broker first.
+    pub(crate) fn rotate(&mut self) {
+        if let Some((first, others)) = self.bootstrap.split_once(',') {
+            self.bootstrap = format!("{others},{first}");
+        }
+    }
 }
 
 /// The part of a run that one host performs.
@@ -65,13 +76,21 @@ pub enum Stage {
     Preparing,
     /// The schedule runs.
     Running,
-    /// No further records become due.
+    /// The load has ended. Records that cannot be sent soon are abandoned.
     Draining,
-    /// The consumers stop.
+    /// All clients stop.
     Finishing,
 }
 
-/// The stages that have begun.
+/// What a coordinator sends with each poll.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct Command {
+    pub stage: Stage,
+    /// A phase that begins now.
+    pub phase: Option<Rates>,
+}
+
+/// The stages and phases that have begun.
 #[derive(Debug, Default)]
 pub struct Signals {
     /// The start of the schedule, on this host's monotonic clock.
@@ -80,6 +99,15 @@ pub struct Signals {
     pub draining: StopRequest,
     pub finishing: StopRequest,
     aborted: StopRequest,
+    pub timetable: watch::Sender<Timetable>,
+}
+
+impl Signals {
+    /// Seconds since the start of the schedule.
+    pub fn now_s(&self) -> f64 {
+        let start = self.start.get();
+        start.map_or(0.0, |start| start.elapsed().as_secs_f64())
+    }
 }
 
 /// The context of one thread.
@@ -117,7 +145,7 @@ impl Worker {
         *self.signals.start.get_or_init(Instant::now)
     }
 
-    async fn run(&self, load: impl Load) -> Result<(), Error> {
+    async fn run(self: &Arc<Self>, load: impl Load) -> Result<(), Error> {
         let tasks = LocalSet::new();
         tokio::select! {
             result = tasks.run_until(Box::pin(load.run(self))) => result,
@@ -217,8 +245,8 @@ impl Workers {
         Ok(workers)
     }
 
-    /// Proceeds to `stage` and collects the new results. Fails if a thread has failed.
-    pub fn poll(&mut self, stage: Stage) -> Result<Sample, Error> {
+    /// Follows the command and collects the new results. Fails if a thread has failed.
+    pub fn poll(&mut self, Command { stage, phase }: Command) -> Result<Sample, Error> {
         let signals = &self.signals;
         let stages = [
             (Stage::Running, &signals.running),
@@ -231,6 +259,15 @@ impl Workers {
                 signal.request();
             }
         }
+        if let Some(rates) = phase {
+            if signals.timetable.borrow().phases() == PHASES_MAX {
+                return Err(Error::new(format!(
+                    "the run has more than {PHASES_MAX} phases"
+                )));
+            }
+            let begin = |timetable: &mut Timetable| timetable.begin(signals.now_s(), rates);
+            signals.timetable.send_modify(begin);
+        }
         for thread in self.threads.extract_if(.., |thread| thread.is_finished()) {
             thread
                 .join()
@@ -241,7 +278,7 @@ impl Workers {
             let sample = std::mem::take(&mut *worker.sample());
             self.unreported.merge(&sample)?;
         }
-        Ok(self.unreported.take(SPANS_PER_SAMPLE))
+        Ok(self.unreported.take(ENTRIES_PER_SAMPLE))
     }
 }
 

@@ -1,8 +1,8 @@
 //! The work of one generator thread in `bench publish`.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use corelog_analysis::acceptance::PhaseKind;
 use corelog_tools::Error;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
@@ -71,7 +71,7 @@ impl Load for PublishLoad {
         Ok(self.warm_up_seconds as f64 + self.seconds as f64)
     }
 
-    async fn run(&self, worker: &Worker) -> Result<(), Error> {
+    async fn run(&self, worker: &Arc<Worker>) -> Result<(), Error> {
         let producers = connect_producers(self, worker).await?;
         let start = worker.ready().await;
         let measured_from = start + Duration::from_secs(self.warm_up_seconds);
@@ -89,11 +89,7 @@ impl Load for PublishLoad {
             sample.acknowledged += stats.records;
             sample.errors += stats.errors;
             sample.first_error = sample.first_error.take().or(stats.first_error);
-            sample
-                .ack
-                .entry(PhaseKind::Steady)
-                .or_default()
-                .add(&stats.latencies);
+            sample.ack.entry(0).or_default().add(&stats.latencies);
         }
         Ok(())
     }

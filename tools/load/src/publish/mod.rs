@@ -8,12 +8,11 @@ mod workload;
 use std::num::NonZeroU32;
 use std::time::{Duration, Instant};
 
-use corelog_analysis::acceptance::GENERATOR_SATURATION;
+use corelog_analysis::scenario::GENERATOR_SATURATION;
 use corelog_client::tokio::Client;
 use corelog_client::transport::{ClientError, ClientSettings, NewTopic};
 use corelog_tools::{Error, StopRequest, block_on};
 use indicatif::ProgressBar;
-use serde::{Deserialize, Serialize};
 
 use crate::connect;
 use crate::generators::sample::Sample;
@@ -26,6 +25,7 @@ pub(crate) use self::load::PublishLoad;
 pub use self::load::{BYTES_MAX, KEYS_MAX};
 pub(crate) use self::producer::DRAIN_TIMEOUT;
 pub(crate) use self::tracker::SharedTracker;
+pub use crate::schedule::Rate;
 
 const MB: f64 = 1e6;
 const GB: f64 = 1e9;
@@ -73,15 +73,6 @@ pub struct PublishOptions {
     pub generators: Generators,
 }
 
-/// The target publish rate.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub enum Rate {
-    /// As fast as the in-flight limit allows.
-    Max,
-    /// Records per second.
-    RecordsPerS(f64),
-}
-
 /// The brokers' CPU time during the measurement and their resident memory at its end.
 #[derive(Debug, Default)]
 struct BrokerUsage {
@@ -122,8 +113,13 @@ pub(crate) async fn measure(
     };
     let interrupted = || Error::new("interrupted before the measurement started");
     let cluster_id = client.metadata().cluster_id();
+    let prepare = async {
+        let mut coordinator = Coordinator::connect(&options.generators).await?;
+        coordinator.prepare(&load, &target, cluster_id).await?;
+        Ok::<_, Error>(coordinator)
+    };
     let mut coordinator = tokio::select! {
-        prepared = Coordinator::prepare(&options.generators, &load, &target, cluster_id) => prepared?,
+        prepared = prepare => prepared?,
         () = stop.until_requested() => return Err(interrupted()),
     };
     bar.set_length(options.warm_up_seconds + options.seconds);
@@ -149,9 +145,15 @@ pub(crate) async fn measure(
     } else {
         Stage::Running
     };
-    let total = coordinator.finish(stage).await?;
+    coordinator.finish(stage).await?;
     bar.finish_and_clear();
-    let mut report = report(options, partitions, &total, measured, broker_usage);
+    let mut report = report(
+        options,
+        partitions,
+        coordinator.total(),
+        measured,
+        broker_usage,
+    );
     report.durability = durability;
     for thread in during.threads.values() {
         let utilization = thread.cpu_s / thread.elapsed_s;

@@ -46,7 +46,7 @@ impl Retention {
         })
     }
 
-    /// Records the acknowledgment, at `now_s`, of a record that was scheduled for `scheduled_s`.
+    /// Notes that the records up to `offset` were acknowledged by `now_s`. The new ones were scheduled from `scheduled_s` on.
     pub fn acknowledge(&mut self, partition: usize, offset: i64, scheduled_s: f64, now_s: f64) {
         let Some(History { samples, .. }) = self.partitions.get_mut(partition) else {
             return;
@@ -73,6 +73,12 @@ impl Retention {
             history.log_start_offset = log_start_offset;
             history.observed_s = now_s;
         }
+    }
+
+    /// The highest log start offset that was observed.
+    pub fn log_start(&self, partition: usize) -> i64 {
+        let history = self.partitions.get(partition);
+        history.map_or(0, |history| history.log_start_offset)
     }
 
     /// The number of `offsets` that have been deleted and whose retention had ended by `at_s`.

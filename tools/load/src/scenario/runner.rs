@@ -1,482 +1,615 @@
-//! Executes the phases of a scenario, injects broker failures and collects the results.
+//! Sets the rates of a scenario's clients, collects what they observe, and writes the report.
 
 use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use corelog_analysis::scenario::{
-    AppliedEvent, BrokerAction, GroupPhaseResult, LatencySummary, Phase, PhaseResult, Scenario,
+    GroupPhaseResult, GroupResult, Interval, LatencySummary, Phase, PhaseResult, SCENARIO_FORMAT,
+    Scenario, ScenarioResult,
 };
+use corelog_client::admin::{AdminClient, AdminSettings};
 use corelog_client::tokio::Client;
-use corelog_client::transport::ClientSettings;
-use corelog_cluster::TemporaryCluster;
+use corelog_client::wire::ErrorCode;
 use corelog_tools::{Error, StopRequest};
-use indicatif::ProgressBar;
-use tokio::task::{JoinHandle, LocalSet};
+use corelog_tuning::Latencies;
+use corelog_tuning::workload::{DeliveryResult, Entry, Reader};
+use tokio::time::timeout;
 
-use super::load::SharedLoad;
-use super::process_usage::ProcessUsage;
-use super::slow_disk::SlowDisk;
-use super::{consumer, producer};
+use super::audit::audit;
+use super::load::ScenarioLoad;
+use super::records::compaction_keys;
+use super::retention::Retention;
 use crate::connect;
+use crate::generators::sample::Sample;
+use crate::generators::workers::{Stage, wait_for_topic};
+use crate::generators::{Coordinator, Generators, Target, VERSION};
+use crate::machine::utc_now;
+use crate::publish::durability;
+use crate::schedule::{Rate, Rates};
 
-/// How often events, consumer lag and signals are checked.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long the maximum rate is measured. The first third is a warm-up.
-const MAX_RATE_PROBE_DURATION: Duration = Duration::from_secs(12);
+/// How long the maximum rate is measured, after a warm-up.
+const PROBE_WARM_UP: Duration = Duration::from_secs(4);
+const PROBE_DURATION: Duration = Duration::from_secs(8);
 /// The steady rate as a fraction of the maximum rate. A threefold peak still leaves 25% headroom.
 const STEADY_RATE_FRACTION: f64 = 0.25;
-/// How long to wait for consumers that make no progress.
-const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the warm-up waits for consumers that receive nothing.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
+/// Clients are awaited until they make no progress for this long. It exceeds the producers' delivery timeout
+/// and the members' session timeout.
+const STALL_TIMEOUT: Duration = Duration::from_secs(90);
+/// Shorter than the time after which agents abandon a run that is not polled.
+const OFFSETS_TIMEOUT: Duration = Duration::from_secs(10);
+const HTTP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The approximate number of points in a plot of a long run.
+const INTERVALS: f64 = 150.0;
 const MB: f64 = 1e6;
-const GB: f64 = 1e9;
 
-/// The topic under load, which must exist, and how to reach it.
-#[derive(Clone, Copy, Debug)]
-pub struct LoadTarget<'a> {
-    /// Comma-separated `HOST:PORT` addresses of brokers.
-    pub bootstrap: &'a str,
-    /// TLS and credentials for all connections.
-    pub client: &'a ClientSettings,
-    /// The topic. Each group is named after it, as in `TOPIC-GROUP`.
-    pub topic: &'a str,
+/// The addresses and credentials of running brokers.
+#[derive(Clone, Debug)]
+pub struct RunningCluster {
+    /// For the Kafka protocol.
+    pub target: Target,
+    /// The HTTP address of every broker. It may be empty, as for other Kafka brokers.
+    pub http: Vec<String>,
+    /// TLS and credentials for HTTP.
+    pub admin: AdminSettings,
 }
 
-/// Runs the producers and consumers of a scenario, and drives them through its phases.
-pub struct Runner<'a> {
-    scenario: &'a Scenario,
-    load: SharedLoad,
-    pub(super) client: Client,
-    topic: &'a str,
-    /// Expired records that were still stored at the last check.
-    pub(super) retention_overdue: u64,
-    // Dropped before the brokers, whose directory and processes it uses.
-    slow_disks: BTreeMap<u32, SlowDisk>,
-    supervision: Supervision,
-    producers: Vec<JoinHandle<Result<(), Error>>>,
-    consumers: Vec<JoinHandle<()>>,
-    broker_usage: ProcessUsage,
-    pub(super) events: Vec<AppliedEvent>,
-}
-
-/// What a run watches and updates besides its load.
-pub(super) struct Supervision {
-    /// The brokers started for this run, if any.
-    pub cluster: Option<TemporaryCluster>,
-    /// The process IDs of the brokers under load.
-    pub broker_pids: Vec<u32>,
-    pub stop: StopRequest,
-    pub bar: ProgressBar,
-}
-
-/// The measurements of all phases.
-pub(super) struct RunOutcome {
-    pub steady_records_per_s: f64,
-    pub phases: Vec<PhaseResult>,
-}
-
-/// Values captured at the end of a phase. Latencies are excluded, because they may still arrive
-/// later.
-struct PhaseSummary {
-    name: String,
-    seconds: f64,
-    scheduled_records_per_s: f64,
-    backlogs: Vec<u64>,
-    broker_cpu_s: Option<f64>,
-    broker_memory_mb: Option<f64>,
-    generator_cpu_s: f64,
-}
-
-impl<'a> Runner<'a> {
-    /// Connects the producers and consumers of `scenario`, which run on `local` and report to `load`.
-    /// They stay idle until [`Runner::warm_up`]. `client` queries the offsets of the topic.
-    ///
-    /// # Errors
-    /// If a producer cannot connect.
-    pub async fn start(
-        scenario: &'a Scenario,
-        target: LoadTarget<'a>,
-        client: Client,
-        load: &SharedLoad,
-        local: &LocalSet,
-    ) -> Result<Self, Error> {
-        let LoadTarget {
-            bootstrap, topic, ..
-        } = target;
-        let mut producers = Vec::new();
-        let settings = producer::producer_settings(scenario);
-        for index in 0..scenario.load.producers as usize {
-            let client = connect(bootstrap, target.client).await?;
-            let task =
-                producer::publish(client, settings, index, topic.to_owned(), Rc::clone(load));
-            producers.push(local.spawn_local(task));
-        }
-        let mut consumers = Vec::new();
-        for (index, group) in scenario.groups.iter().enumerate() {
-            for _ in 0..group.consumers {
-                consumers.push(local.spawn_local(consumer::consume(
-                    bootstrap.to_owned(),
-                    target.client.clone(),
-                    index,
-                    format!("{topic}-{}", group.name),
-                    topic.to_owned(),
-                    Rc::clone(load),
-                )));
-            }
-        }
-        Ok(Self {
-            scenario,
-            load: Rc::clone(load),
-            client,
-            topic,
-            retention_overdue: 0,
-            slow_disks: BTreeMap::new(),
-            supervision: Supervision {
-                cluster: None,
-                broker_pids: Vec::new(),
-                stop: StopRequest::default(),
-                bar: ProgressBar::hidden(),
-            },
-            producers,
-            consumers,
-            broker_usage: ProcessUsage::default(),
-            events: Vec::new(),
-        })
-    }
-
-    /// Runs all phases under `supervision`. Measures the steady rate first if none is given.
-    pub(super) async fn run(
-        &mut self,
-        steady_records_per_s: Option<f64>,
-        supervision: Supervision,
-    ) -> Result<RunOutcome, Error> {
-        self.supervision = supervision;
-        let steady = self.warm_up(steady_records_per_s).await?;
-        let first = self.load.borrow().phases.len();
-        let started_at = Instant::now();
-        let mut summaries = Vec::new();
-        for phase in &self.scenario.phases {
-            if self.supervision.stop.is_requested() {
-                break;
-            }
-            summaries.push(self.run_phase(phase, steady, started_at).await?);
-        }
-        self.slow_disks.clear();
-        self.supervision
-            .bar
-            .set_message("consuming remaining records");
-        self.drain().await?;
-        let phases = self.results(first, summaries);
-        self.wait_for_consumers().await;
-        Ok(RunOutcome {
-            steady_records_per_s: steady,
-            phases,
-        })
-    }
-
-    /// Warms up the producers and consumers, and measures the steady rate if none is given.
-    ///
-    /// # Errors
-    /// If a producer fails, or no record is acknowledged.
-    pub async fn warm_up(&mut self, steady: Option<f64>) -> Result<f64, Error> {
-        let producers = self.scenario.load.producers;
-        self.load.borrow_mut().begin_phase(steady, producers);
-        let started_at = Instant::now();
-        let steady = match steady {
-            Some(steady) => {
-                self.supervision
-                    .bar
-                    .set_message("waiting for consumers to join");
-                while !self.all_consumers_active() && started_at.elapsed() < STALL_TIMEOUT {
-                    self.tick().await?;
-                }
-                steady
-            }
-            None => {
-                self.supervision
-                    .bar
-                    .set_message("measuring the maximum rate");
-                let load = Rc::clone(&self.load);
-                let acknowledged = || load.borrow().delivery.acknowledged();
-                let mut before = 0;
-                let mut since = started_at;
-                while started_at.elapsed() < MAX_RATE_PROBE_DURATION
-                    && !self.supervision.stop.is_requested()
-                {
-                    if started_at.elapsed() < MAX_RATE_PROBE_DURATION / 3 {
-                        before = acknowledged();
-                        since = Instant::now();
-                    }
-                    self.tick().await?;
-                }
-                let records = self.load.borrow().delivery.acknowledged() - before;
-                records as f64 / since.elapsed().as_secs_f64() * STEADY_RATE_FRACTION
-            }
+impl RunningCluster {
+    /// A client that does not retry, because the brokers may be stopped on purpose.
+    pub(super) fn admin_client(&self) -> AdminClient {
+        let settings = AdminSettings {
+            request_timeout: HTTP_TIMEOUT,
+            retry_timeout: Duration::ZERO,
+            ..self.admin.clone()
         };
-        if self.supervision.stop.is_requested() {
-            return Err(Error::new("interrupted before the first phase"));
-        }
-        if self.load.borrow().delivery.acknowledged() == 0 {
-            let load = self.load.borrow();
-            let errors = load.phases.iter().flat_map(|phase| phase.errors.keys());
-            let first = errors.into_iter().next().cloned();
-            return Err(Error::new(format!(
-                "no records were acknowledged: {}",
-                first.unwrap_or_else(|| "no broker responded".to_owned())
-            )));
-        }
-        self.load.borrow_mut().begin_phase(Some(0.0), producers);
-        // Drain the producers, so that warm-up records do not add load to the first phase.
-        let started_at = Instant::now();
-        while self.load.borrow().pending_records() > 0
-            && started_at.elapsed() < STALL_TIMEOUT
-            && !self.supervision.stop.is_requested()
-        {
-            self.tick().await?;
-        }
-        self.wait_until_consumed().await?;
-        Ok(steady)
+        AdminClient::new(self.http.clone(), settings)
     }
+}
 
-    async fn run_phase(
-        &mut self,
-        phase: &Phase,
-        steady: f64,
-        started_at: Instant,
-    ) -> Result<PhaseSummary, Error> {
-        let producers = phase.producers.unwrap_or(self.scenario.load.producers);
-        let scheduled_records_per_s = phase.publish * steady;
-        {
-            let mut load = self.load.borrow_mut();
-            load.begin_phase(Some(scheduled_records_per_s), producers);
-            for (index, group) in self.scenario.groups.iter().enumerate() {
-                let rate = phase.read.get(&group.name);
-                load.set_rate_limit(index, rate.map(|rate| rate * steady));
+/// Offsets that a group skipped, and when it did.
+struct Gap {
+    group: usize,
+    partition: usize,
+    offsets: Range<i64>,
+    at_s: f64,
+}
+
+/// A phase that is being measured.
+struct OpenPhase {
+    /// Its index in the timetable, which also has the warm-up and the pauses.
+    index: usize,
+    result: PhaseResult,
+    during: Sample,
+    /// The highest lag of each group.
+    lag_max: Vec<u64>,
+}
+
+/// The running clients of a scenario. Dropping this stops them.
+///
+/// The methods fail if a client cannot continue or an agent is lost. Violations are part of the [report](Self::report).
+pub struct Runner {
+    load: ScenarioLoad,
+    coordinator: Coordinator,
+    client: Client,
+    stop: StopRequest,
+    stage: Stage,
+    started_at: Instant,
+    /// The number of phases in the timetable, and the start of the last one in seconds.
+    phases: usize,
+    phase_start_s: f64,
+    open_phase: Option<OpenPhase>,
+    /// The index in the timetable of each of the report's phases.
+    reported_phases: Vec<usize>,
+    /// The results since the last point of the timeline.
+    interval: Sample,
+    retention: Option<Retention>,
+    gaps: Vec<Gap>,
+    /// The parts of the report that are known already.
+    pub(super) result: ScenarioResult,
+}
+
+impl Runner {
+    /// Connects the clients of `scenario` to `topic`, which must be empty. They are idle until the first phase.
+    /// Each group is named after the topic, as in `TOPIC-GROUP`. `stop` ends the waits of all methods.
+    ///
+    /// # Errors
+    /// If a client or an agent cannot connect.
+    pub async fn start(
+        mut scenario: Scenario,
+        topic: &str,
+        cluster: &RunningCluster,
+        generators: &Generators,
+        stop: &StopRequest,
+    ) -> Result<Self, Error> {
+        let target = &cluster.target;
+        let mut client = connect(&target.bootstrap, &target.client).await?;
+        wait_for_topic(&mut client, topic).await?;
+        let durability = durability(&mut client, topic).await;
+        let mut coordinator = Coordinator::connect(generators).await?;
+        if scenario.load.one_client_per_thread {
+            scenario.load.producers = coordinator.threads();
+            for group in &mut scenario.groups {
+                // A group has no use for more members than partitions.
+                group.consumers = coordinator.threads().min(scenario.topic.partitions);
             }
         }
-        let generator_pid = [std::process::id()];
-        let mut generator_usage = ProcessUsage::default();
-        generator_usage.sample(&generator_pid);
-        let generator_cpu_before = generator_usage.cpu_s().unwrap_or(0.0);
-        let cpu_before = self.broker_usage.cpu_s();
-        self.broker_usage.take_memory_mb_max();
-        let phase_started_at = Instant::now();
-        let duration = Duration::from_secs_f64(phase.seconds);
-        let phase_offset_s = (phase_started_at - started_at).as_secs();
-        while phase_started_at.elapsed() < duration && !self.supervision.stop.is_requested() {
-            self.apply_due_events(started_at)?;
-            self.tick().await?;
-            let (backlog, ack_latency) = {
-                let mut load = self.load.borrow_mut();
-                (load.sample_backlogs(), load.current_ack_latency())
-            };
-            // Up to one second's worth of records counts as in transit, not as lag.
-            if phase.until_drained && backlog as f64 <= scheduled_records_per_s {
-                break;
-            }
-            self.supervision
-                .bar
-                .set_position(phase_offset_s + phase_started_at.elapsed().as_secs());
-            self.supervision.bar.set_message(format!(
-                "{}: {scheduled_records_per_s:.0} records/s, ack p99 {:.1} ms, lag {backlog} records",
-                phase.name,
-                ack_latency.p99_us as f64 / 1e3
-            ));
-        }
-        generator_usage.sample(&generator_pid);
-        let load = self.load.borrow();
-        let groups = 0..self.scenario.groups.len();
-        Ok(PhaseSummary {
-            name: phase.name.clone(),
-            seconds: phase_started_at.elapsed().as_secs_f64(),
-            scheduled_records_per_s,
-            backlogs: groups.map(|group| load.delivery.backlog(group)).collect(),
-            broker_cpu_s: self
-                .broker_usage
-                .cpu_s()
-                .zip(cpu_before)
-                .map(|(now, before)| now - before),
-            broker_memory_mb: self.broker_usage.take_memory_mb_max(),
-            generator_cpu_s: generator_usage.cpu_s().unwrap_or(0.0) - generator_cpu_before,
+        let load = ScenarioLoad {
+            topic: topic.to_owned(),
+            scenario: scenario.clone(),
+            admin: Some(cluster.admin_client()),
+        };
+        let cluster_id = client.metadata().cluster_id();
+        coordinator.prepare(&load, target, cluster_id).await?;
+        Ok(Self {
+            retention: Retention::for_topic(&scenario.topic),
+            result: ScenarioResult {
+                format: SCENARIO_FORMAT,
+                name: topic.to_owned(),
+                created_at: utc_now(),
+                corelog_version: VERSION.to_owned(),
+                generators: coordinator.hosts().to_vec(),
+                durability,
+                scenario,
+                ..ScenarioResult::default()
+            },
+            load,
+            coordinator,
+            client,
+            stop: stop.clone(),
+            stage: Stage::Running,
+            started_at: Instant::now(),
+            phases: 0,
+            phase_start_s: 0.0,
+            open_phase: None,
+            reported_phases: Vec::new(),
+            interval: Sample::default(),
+            gaps: Vec::new(),
         })
     }
 
-    /// Sleeps for one poll interval and samples broker usage. Fails if a producer has failed or a
-    /// broker has exited unexpectedly.
-    async fn tick(&mut self) -> Result<(), Error> {
-        let _ = tokio::time::timeout(POLL_INTERVAL, self.supervision.stop.until_requested()).await;
-        if let Some(cluster) = &mut self.supervision.cluster {
-            cluster.brokers.check()?;
-            self.supervision.broker_pids = cluster.brokers.pids();
+    /// The number of acknowledged records, as of the last poll.
+    pub fn acknowledged(&self) -> u64 {
+        self.total().acknowledged
+    }
+
+    /// The number of records that are due and have no outcome yet, as of the last poll.
+    pub fn outstanding(&self) -> u64 {
+        self.total().outstanding.max(0).cast_unsigned()
+    }
+
+    /// The acknowledgment latency of the current phase, as of the last poll.
+    pub fn ack_latency(&self) -> LatencySummary {
+        summarize(self.total().ack.get(&self.phases.saturating_sub(1)))
+    }
+
+    /// The lag of the slowest group, in records.
+    pub(super) fn lag(&self) -> u64 {
+        self.groups()
+            .map(|group| self.lag_of(group))
+            .max()
+            .unwrap_or(0)
+    }
+
+    pub(super) fn total(&self) -> &Sample {
+        self.coordinator.total()
+    }
+
+    fn groups(&self) -> Range<usize> {
+        0..self.load.scenario.groups.len()
+    }
+
+    fn now_s(&self) -> f64 {
+        self.started_at.elapsed().as_secs_f64()
+    }
+
+    /// The offset at which a group continues in a partition.
+    fn position(&self, group: usize, partition: i32) -> i64 {
+        let retention = self.retention.as_ref();
+        let log_start = retention.map_or(0, |retention| retention.log_start(partition as usize));
+        self.total().position(group, partition).max(log_start)
+    }
+
+    fn lag_of(&self, group: usize) -> u64 {
+        let mut lag = 0;
+        let mut passed = 0;
+        for (partition, acknowledged) in &self.total().partitions {
+            let position = self.position(group, *partition);
+            lag += (acknowledged.end - position).max(0).cast_unsigned();
+            passed += position.cast_unsigned();
         }
-        self.broker_usage.sample(&self.supervision.broker_pids);
-        while let Some(finished) = self.producers.iter().position(JoinHandle::is_finished) {
-            let finished = self.producers.swap_remove(finished).await;
-            finished.map_err(|error| Error::new(error.to_string()))??;
+        // The offsets miss acknowledgments that had none.
+        lag.max(self.acknowledged().saturating_sub(passed))
+    }
+
+    /// Collects what the clients have observed since the last poll.
+    ///
+    /// # Errors
+    /// See [`Runner`].
+    pub async fn poll(&mut self) -> Result<(), Error> {
+        let groups_before = self.total().groups.iter();
+        let positions = groups_before.map(|(group, observed)| (*group, observed.positions.clone()));
+        let positions = positions.collect();
+        let sample = self.coordinator.poll(self.stage).await?;
+        self.track_retention(&sample, &positions);
+        self.extend_timeline(&sample);
+        let lags = Vec::from_iter(self.groups().map(|group| self.lag_of(group)));
+        if let Some(phase) = &mut self.open_phase {
+            phase.during.add(&sample);
+            for (lag_max, lag) in phase.lag_max.iter_mut().zip(lags) {
+                *lag_max = lag.max(*lag_max);
+            }
         }
         Ok(())
     }
 
-    /// Applies the broker events that are due.
-    fn apply_due_events(&mut self, started_at: Instant) -> Result<(), Error> {
-        let at_s = started_at.elapsed().as_secs_f64();
-        while let Some(event) = self.scenario.events.get(self.events.len())
-            && event.at_s <= at_s
-        {
-            let Some(cluster) = &mut self.supervision.cluster else {
-                return Ok(());
-            };
-            let id = event.broker;
-            let mut description = format!("broker {id}: {}", event.action);
-            match event.action {
-                BrokerAction::Kill => cluster.brokers.kill(id)?,
-                BrokerAction::Restart => cluster.brokers.restart(id, &[])?,
-                BrokerAction::SlowDisk => {
-                    let running = cluster.brokers.broker_infos();
-                    let broker = running.iter().find(|broker| broker.id == id);
-                    let pid = broker.map_or(0, |broker| broker.pid);
-                    let slow = SlowDisk::start(pid, cluster.directory())?;
-                    description += &format!(" ({})", slow.describe());
-                    self.slow_disks.insert(id, slow);
-                }
-                BrokerAction::NormalDisk => drop(self.slow_disks.remove(&id)),
+    /// Waits for the next poll, or at most for `limit`, and then polls.
+    pub(super) async fn tick(&mut self, limit: Duration) -> Result<(), Error> {
+        let delay = self.coordinator.poll_interval().min(limit);
+        let _ = timeout(delay, self.stop.until_requested()).await;
+        self.poll().await
+    }
+
+    /// `positions` has the offsets that each group had reached before `sample`, by partition.
+    fn track_retention(
+        &mut self,
+        sample: &Sample,
+        positions: &BTreeMap<usize, BTreeMap<i32, i64>>,
+    ) {
+        let now_s = self.now_s();
+        let Some(retention) = &mut self.retention else {
+            return;
+        };
+        for (partition, acknowledged) in &sample.partitions {
+            let offset = acknowledged.end - 1;
+            retention.acknowledge(*partition as usize, offset, acknowledged.first_due_s, now_s);
+        }
+        for entry in &sample.ledger.entries {
+            if let Entry::Skipped(Reader::Group(group), partition, offsets) = entry {
+                // Members on other threads have read the records before the group's position.
+                let position = positions.get(group).and_then(|group| group.get(partition));
+                self.gaps.push(Gap {
+                    group: *group,
+                    partition: *partition as usize,
+                    offsets: offsets.start.max(position.copied().unwrap_or(0))..offsets.end,
+                    at_s: now_s,
+                });
             }
-            self.events.push(AppliedEvent { at_s, description });
+        }
+    }
+
+    fn extend_timeline(&mut self, sample: &Sample) {
+        self.interval.add(sample);
+        let at_s = self.now_s();
+        let seconds = at_s - self.result.timeline.last().map_or(0.0, |last| last.at_s);
+        if seconds < (self.load.scenario.seconds() / INTERVALS).max(1.0) {
+            return;
+        }
+        let interval = std::mem::take(&mut self.interval);
+        let completed = interval.acknowledged + interval.errors;
+        let consumed: u64 = interval.groups.values().map(|group| group.consumed).sum();
+        let point = Interval {
+            at_s,
+            scheduled_per_s: (completed as f64 + interval.outstanding as f64) / seconds,
+            acknowledged_per_s: interval.acknowledged as f64 / seconds,
+            consumed_per_s: consumed as f64 / seconds,
+            lag: self.lag(),
+            ack_latency: LatencySummary::from_latencies(&interval.all_acks()),
+        };
+        self.result.timeline.push(point);
+    }
+
+    /// Lets all producers publish at `publish`, without limits for the groups. The report omits such a phase.
+    pub(super) async fn set_rate(&mut self, publish: Rate) -> Result<(), Error> {
+        self.set_rates(Rates {
+            publish,
+            producers: self.load.scenario.load.producers,
+            read: Vec::new(),
+        })
+        .await
+    }
+
+    async fn set_rates(&mut self, rates: Rates) -> Result<(), Error> {
+        self.end_phase();
+        if self.phases == 0 {
+            self.started_at = Instant::now();
+        }
+        self.phases += 1;
+        self.phase_start_s = self.now_s();
+        // Until the groups have caught up again, records that they have not read prove nothing.
+        self.result.is_interrupted = true;
+        self.coordinator.begin_phase(rates);
+        self.poll().await
+    }
+
+    /// Begins a phase of the report, which lasts until the next one or a pause. Its rates are multiples of the steady rate
+    /// of [`Runner::warm_up`].
+    ///
+    /// # Errors
+    /// See [`Runner`].
+    pub async fn begin_phase(&mut self, phase: &Phase) -> Result<(), Error> {
+        let scenario = &self.load.scenario;
+        let steady = self.result.steady_records_per_s;
+        let limits = scenario
+            .groups
+            .iter()
+            .map(|group| phase.read.get(&group.name));
+        let rates = Rates {
+            publish: Rate::RecordsPerS(phase.publish * steady),
+            producers: phase.producers.unwrap_or(scenario.load.producers),
+            read: limits
+                .map(|limit| limit.map(|limit| limit * steady))
+                .collect(),
+        };
+        self.set_rates(rates).await?;
+        self.open_phase = Some(OpenPhase {
+            index: self.phases - 1,
+            result: PhaseResult {
+                name: phase.name.clone(),
+                expect: phase.expect,
+                start_s: self.phase_start_s,
+                scheduled_records_per_s: phase.publish * steady,
+                ..PhaseResult::default()
+            },
+            during: Sample::default(),
+            lag_max: vec![0; self.groups().len()],
+        });
+        Ok(())
+    }
+
+    /// Adds the current phase to the report. Its latencies are added later, because they may still arrive.
+    pub(super) fn end_phase(&mut self) -> Option<&mut PhaseResult> {
+        let OpenPhase {
+            index,
+            mut result,
+            during,
+            lag_max,
+        } = self.open_phase.take()?;
+        let scenario = &self.load.scenario;
+        result.seconds = self.now_s() - result.start_s;
+        result.records_per_s = during.acknowledged as f64 / result.seconds;
+        result.mb_per_s = result.records_per_s * scenario.load.record_bytes as f64 / MB;
+        result.generator = self.coordinator.busiest(&during);
+        for (group, spec) in scenario.groups.iter().enumerate() {
+            let consumed = during.groups.get(&group).map_or(0, |group| group.consumed);
+            let group_result = GroupPhaseResult {
+                records_per_s: consumed as f64 / result.seconds,
+                end_to_end_latency: LatencySummary::default(),
+                backlog_max: lag_max[group],
+                backlog_at_end: self.lag_of(group),
+            };
+            result.groups.insert(spec.name.clone(), group_result);
+        }
+        result.errors = during.messages;
+        self.reported_phases.push(index);
+        self.result.phases.push(result);
+        self.result.phases.last_mut()
+    }
+
+    /// Applies load until every consumer has received records, and lets the groups consume them. Without a
+    /// `steady` rate in records per second, it measures the maximum rate to choose one.
+    ///
+    /// # Errors
+    /// Also if no record is acknowledged, or a stop is requested.
+    pub async fn warm_up(&mut self, steady: Option<f64>) -> Result<(), Error> {
+        self.result.is_steady_measured = steady.is_none();
+        self.result.steady_records_per_s = match steady {
+            Some(steady) => {
+                self.set_rate(Rate::RecordsPerS(steady)).await?;
+                self.run_until(JOIN_TIMEOUT, Self::is_warm).await?;
+                steady
+            }
+            None => {
+                self.set_rate(Rate::Max).await?;
+                self.run_until(PROBE_WARM_UP, |_| false).await?;
+                let before = self.acknowledged();
+                self.run_until(PROBE_DURATION, |_| false).await?;
+                let records = self.acknowledged() - before;
+                records as f64 / PROBE_DURATION.as_secs_f64() * STEADY_RATE_FRACTION
+            }
+        };
+        if self.acknowledged() == 0 && !self.stop.is_requested() {
+            let error = self.total().messages.keys().next();
+            return Err(Error::new(format!(
+                "no records were acknowledged: {}",
+                error.map_or("no broker responded", String::as_str)
+            )));
+        }
+        // The records of the warm-up must not add load to the first phase.
+        self.settle().await?;
+        if self.stop.is_requested() {
+            return Err(Error::new("interrupted before the first phase"));
         }
         Ok(())
     }
 
     /// Whether every consumer that can be assigned a partition has received records. Each join
     /// causes a rebalance, during which the group consumes nothing.
-    fn all_consumers_active(&self) -> bool {
-        let partitions = self.scenario.topic.partitions;
-        let groups = self.scenario.groups.iter();
-        let consumers: u32 = groups.map(|group| group.consumers.min(partitions)).sum();
-        self.supervision.stop.is_requested() || self.load.borrow().active_consumers >= consumers
+    fn is_warm(&self) -> bool {
+        let scenario = &self.load.scenario;
+        let members = scenario.groups.iter().map(|group| group.consumers);
+        let expected: u32 = members
+            .map(|count| count.min(scenario.topic.partitions))
+            .sum();
+        let active: u32 = self
+            .total()
+            .groups
+            .values()
+            .map(|group| group.active_members)
+            .sum();
+        active >= expected && self.acknowledged() > 0
     }
 
-    /// Waits until every group has read all retained records and the brokers have deleted the expired ones, or until
-    /// progress stops.
-    async fn wait_until_consumed(&mut self) -> Result<(), Error> {
-        let mut remaining_min = u64::MAX;
-        let mut since = Instant::now();
-        let load_ended_s = self.load.borrow().elapsed_s(since);
-        while !self.supervision.stop.is_requested() && since.elapsed() < STALL_TIMEOUT {
-            self.check_retention(load_ended_s).await;
-            let groups = 0..self.scenario.groups.len();
-            let unread: u64 = groups
-                .map(|group| self.load.borrow().group_result(group).unread)
-                .sum();
-            match unread + self.retention_overdue {
-                0 => break,
-                remaining if remaining < remaining_min => {
-                    (remaining_min, since) = (remaining, Instant::now())
-                }
-                _ => {}
-            }
-            self.tick().await?;
+    async fn run_until(
+        &mut self,
+        limit: Duration,
+        is_done: fn(&Self) -> bool,
+    ) -> Result<(), Error> {
+        let end = Instant::now() + limit;
+        while !is_done(self) && Instant::now() < end && !self.stop.is_requested() {
+            self.tick(end.saturating_duration_since(Instant::now()))
+                .await?;
         }
         Ok(())
     }
 
-    /// Fetches the log start offsets and counts the stored records that had expired by `at_s`.
-    async fn check_retention(&mut self, at_s: f64) {
-        if self.load.borrow().retention.is_none() {
-            return;
-        }
-        let offsets = self.client.partition_offsets(self.topic).await;
-        let mut load = self.load.borrow_mut();
-        let now_s = load.elapsed_s(Instant::now());
-        if let Some(retention) = &mut load.retention {
-            // After a failed request the records still count as stored, and the caller retries.
-            for offsets_entry in offsets.into_iter().flatten() {
-                retention.observe(
-                    offsets_entry.partition as usize,
-                    offsets_entry.earliest,
-                    now_s,
-                );
+    /// Waits until nothing is `remaining`. Returns `false` if it stops shrinking, or a stop is requested.
+    async fn wait_for_none(&mut self, remaining: fn(&Self) -> u64) -> Result<bool, Error> {
+        let mut remaining_min = u64::MAX;
+        let mut progressed_at = Instant::now();
+        while progressed_at.elapsed() < STALL_TIMEOUT && !self.stop.is_requested() {
+            self.observe_retention().await;
+            let remaining = remaining(self);
+            if remaining == 0 {
+                return Ok(true);
             }
-            self.retention_overdue = retention.overdue(at_s);
+            if remaining < remaining_min {
+                remaining_min = remaining;
+                progressed_at = Instant::now();
+            }
+            self.tick(Duration::MAX).await?;
         }
+        Ok(false)
     }
 
-    /// Waits for the producers to complete all due records and for the groups to consume them.
+    /// Fetches the log start offsets, and counts the stored records that had expired when the load paused.
+    async fn observe_retention(&mut self) {
+        let Some(retention) = &mut self.retention else {
+            return;
+        };
+        let request = self.client.partition_offsets(&self.load.topic);
+        // After a failed request the records still count as stored, and the caller retries.
+        if let Ok(Ok(partitions)) = timeout(OFFSETS_TIMEOUT, request).await {
+            let now_s = self.started_at.elapsed().as_secs_f64();
+            for offsets in partitions {
+                retention.observe(offsets.partition as usize, offsets.earliest, now_s);
+            }
+        }
+        self.result.retention_overdue = retention.overdue(self.phase_start_s);
+    }
+
+    /// Ends the current phase. Returns whether every record that was due has got its outcome.
     ///
     /// # Errors
-    /// If a producer fails.
-    pub async fn drain(&mut self) -> Result<(), Error> {
-        let producers = self.scenario.load.producers;
-        {
-            let mut load = self.load.borrow_mut();
-            load.begin_phase(Some(0.0), producers);
-            for group in 0..self.scenario.groups.len() {
-                load.set_rate_limit(group, None);
-            }
-            load.stop_producers = true;
+    /// See [`Runner`].
+    pub async fn pause(&mut self) -> Result<bool, Error> {
+        self.set_rate(Rate::RecordsPerS(0.0)).await?;
+        self.wait_for_none(|runner| {
+            let idle = runner.total().idle_producers.get(&(runner.phases - 1));
+            let producers = runner.load.scenario.load.producers;
+            let busy = producers.saturating_sub(idle.copied().unwrap_or(0));
+            runner.outstanding() + u64::from(busy)
+        })
+        .await
+    }
+
+    /// Pauses, and waits until every group has read all retained records and the brokers have deleted the expired ones.
+    pub(super) async fn settle(&mut self) -> Result<(), Error> {
+        if !self.pause().await? && !self.stop.is_requested() {
+            return Err(Error::new(format!(
+                "{} records had no outcome for {STALL_TIMEOUT:?}; check the broker logs",
+                self.outstanding()
+            )));
         }
-        while !self.producers.is_empty() && !self.supervision.stop.is_requested() {
-            self.tick().await?;
+        let remaining = |runner: &Self| {
+            let lags = runner.groups().map(|group| runner.lag_of(group));
+            lags.sum::<u64>() + runner.result.retention_overdue
+        };
+        let is_settled = self.wait_for_none(remaining).await?;
+        self.result.is_interrupted = self.stop.is_requested();
+        if !is_settled && !self.result.is_interrupted && self.lag() > 0 {
+            self.result.notes.push(format!(
+                "A group received nothing for {STALL_TIMEOUT:?}, so missing records may be unavailable rather than lost."
+            ));
         }
-        self.wait_until_consumed().await?;
-        self.load.borrow_mut().stop_consumers = true;
         Ok(())
     }
 
-    /// Waits until the consumers have left their groups, which they do after [`Runner::drain`].
-    pub async fn wait_for_consumers(&mut self) {
-        for consumer in self.consumers.drain(..) {
-            // A consumer's progress is already recorded, even if its task failed.
-            let _ = consumer.await;
-        }
+    /// Ends the load, lets the groups consume the remaining records, and stops the clients.
+    ///
+    /// # Errors
+    /// See [`Runner`].
+    pub async fn finish(&mut self) -> Result<(), Error> {
+        self.stage = Stage::Draining;
+        self.settle().await?;
+        self.stop_clients().await
     }
 
-    /// Builds the result of each phase. `first` is the index of the first phase after the warm-up.
-    fn results(&self, first: usize, summary: Vec<PhaseSummary>) -> Vec<PhaseResult> {
-        let load = self.load.borrow();
-        let record_bytes = self.scenario.load.record_bytes as f64;
-        let phases = summary.into_iter().zip(load.phases.iter().skip(first));
-        let mut results: Vec<PhaseResult> = phases
-            .map(|(summary, stats)| {
-                let bytes = stats.acknowledged as f64 * record_bytes;
-                let groups = self.scenario.groups.iter().zip(&stats.groups);
-                let groups = groups
-                    .zip(summary.backlogs)
-                    .map(|((group, group_stats), backlog)| {
-                        let delivery = GroupPhaseResult {
-                            records_per_s: group_stats.records as f64 / summary.seconds,
-                            end_to_end_latency: LatencySummary::from_latencies(
-                                &group_stats.end_to_end_latency,
-                            ),
-                            backlog_max: group_stats.backlog_max.max(backlog),
-                            backlog_at_end: backlog,
-                        };
-                        (group.name.clone(), delivery)
-                    });
-                PhaseResult {
-                    name: summary.name,
-                    seconds: summary.seconds,
-                    scheduled_records_per_s: summary.scheduled_records_per_s,
-                    records_per_s: stats.acknowledged as f64 / summary.seconds,
-                    mb_per_s: bytes / summary.seconds / MB,
-                    ack_latency: LatencySummary::from_latencies(&stats.ack_latency),
-                    groups: groups.collect(),
-                    broker_cpu_s_per_gb: match summary.broker_cpu_s {
-                        Some(cpu_s) if bytes > 0.0 => Some(cpu_s / (bytes / GB)),
-                        _ => None,
-                    },
-                    broker_memory_mb: summary.broker_memory_mb,
-                    generator_cpu: summary.generator_cpu_s / summary.seconds,
-                    errors: stats.errors.clone(),
-                }
-            })
-            .collect();
-        // Errors during the final drain are attributed to the last phase.
-        let drain_phases = load.phases.iter().skip(first + results.len());
-        if let Some(last) = results.last_mut() {
-            for (message, records) in drain_phases.flat_map(|phase| &phase.errors) {
-                *last.errors.entry(message.clone()).or_default() += records;
-            }
-        }
-        results
+    /// Stops the clients without waiting for the brokers. The outcome of pending records stays unknown.
+    pub(super) async fn stop_clients(&mut self) -> Result<(), Error> {
+        self.end_phase();
+        self.stage = Stage::Finishing;
+        self.coordinator.finish(self.stage).await
     }
+
+    /// Reads the whole log and the committed offsets at `target`, for the report. The producers must be paused or stopped.
+    ///
+    /// # Errors
+    /// If the log cannot be read.
+    pub async fn audit(&mut self, target: &Target) -> Result<(), Error> {
+        let audit = Box::pin(audit(target, &self.load, self.total())).await?;
+        self.result.audit = Some(audit);
+        Ok(())
+    }
+
+    /// Verifies the records of a group. Those that expired before it read them do not count as missing.
+    fn verify(&self, group: usize) -> DeliveryResult {
+        let keys = compaction_keys(&self.load.scenario);
+        let mut result = self.total().ledger.verify(Reader::Group(group), keys);
+        if let Some(retention) = &self.retention {
+            let gaps = self.gaps.iter().filter(|gap| gap.group == group);
+            let skipped =
+                gaps.map(|gap| retention.expired(gap.partition, gap.offsets.clone(), gap.at_s));
+            let not_reached = self.total().partitions.keys().map(|partition| {
+                let position = self.total().position(group, *partition);
+                retention.expired(*partition as usize, position..i64::MAX, f64::INFINITY)
+            });
+            let expired = result.unread.min(skipped.chain(not_reached).sum());
+            result.expired += expired;
+            result.unread -= expired;
+        }
+        result
+    }
+
+    /// Verifies and judges the run. It is complete after [`Runner::finish`].
+    pub fn report(&self) -> ScenarioResult {
+        let total = self.total();
+        let mut result = self.result.clone();
+        result.acknowledged = total.acknowledged;
+        result.unacknowledged = total.errors;
+        result.errors = total.messages.clone();
+        result.lost_responses = total.lost_responses;
+        for (code, count) in &total.produce_errors {
+            let name = ErrorCode(*code).name();
+            *result.produce_errors.entry(name).or_default() += count;
+        }
+        for (phase, index) in result.phases.iter_mut().zip(&self.reported_phases) {
+            phase.ack_latency = summarize(total.ack.get(index));
+        }
+        for (group, spec) in self.load.scenario.groups.iter().enumerate() {
+            let observed = total.groups.get(&group);
+            for (phase, index) in result.phases.iter_mut().zip(&self.reported_phases) {
+                let latencies = observed.and_then(|observed| observed.end_to_end.get(index));
+                let group_result = phase.groups.entry(spec.name.clone()).or_default();
+                group_result.end_to_end_latency = summarize(latencies);
+            }
+            result.groups.push(GroupResult {
+                name: spec.name.clone(),
+                delivery: self.verify(group),
+                stale_commits: observed.map_or(0, |observed| observed.stale_commits),
+            });
+        }
+        result.deleted_early = self.retention.as_ref().map_or(0, Retention::deleted_early);
+        if result.is_interrupted {
+            // The brokers had no time to delete them.
+            result.retention_overdue = 0;
+        }
+        result.verdict = result.judge();
+        result
+    }
+}
+
+fn summarize(latencies: Option<&Latencies>) -> LatencySummary {
+    latencies.map_or_else(LatencySummary::default, LatencySummary::from_latencies)
 }

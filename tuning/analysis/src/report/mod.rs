@@ -1,13 +1,13 @@
-//! Renders a calibration for `tune report`, or an acceptance run, as a self-contained HTML page without
+//! Renders a calibration for `tune report`, or the run of a scenario, as a self-contained HTML page without
 //! scripts, external fonts or images.
 //!
 //! The template escapes all values that come from a calibration file.
 
-pub mod acceptance;
 mod axis;
 mod chart;
 mod charts;
 mod comparison;
+pub mod scenario;
 mod tables;
 #[cfg(test)]
 mod tests;

@@ -1,60 +1,43 @@
-//! The serializable results of a scenario run.
+//! The report of a scenario run.
 
 use std::collections::BTreeMap;
 
 use corelog_tuning::calibration::Machine;
 use corelog_tuning::latency::Latencies;
 use corelog_tuning::workload::DeliveryResult;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
-use super::Scenario;
+use super::{Expectation, Scenario, Verdict};
 
-/// The result format version. Results with a newer version are rejected.
-pub const SCENARIO_FORMAT: u32 = 1;
-
-/// A broker event that a run has applied. It is serialized as an array of its two fields.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(from = "(f64, String)", into = "(f64, String)")]
-pub struct AppliedEvent {
-    /// Seconds since the start of the first phase.
-    pub at_s: f64,
-    /// The broker and what happened to it.
-    pub description: String,
-}
-
-impl From<(f64, String)> for AppliedEvent {
-    fn from((at_s, description): (f64, String)) -> Self {
-        Self { at_s, description }
-    }
-}
-
-impl From<AppliedEvent> for (f64, String) {
-    fn from(event: AppliedEvent) -> Self {
-        (event.at_s, event.description)
-    }
-}
+/// The version of the report's JSON format.
+pub const SCENARIO_FORMAT: u32 = 2;
 
 /// One run of a scenario.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct ScenarioResult {
     /// [`SCENARIO_FORMAT`] at the time of writing.
     pub format: u32,
     /// Name of the scenario.
     pub name: String,
+    /// The conclusion, which [`ScenarioResult::judge`] draws from the other fields.
+    #[serde(flatten)]
+    pub verdict: Verdict,
     /// Start time in UTC, such as `2026-12-19T08:30:00Z`.
     pub created_at: String,
     /// Version of the load generator and, unless `bootstrap` is set, of the brokers.
     pub corelog_version: String,
-    /// The machine that ran the scenario.
-    pub machine: Machine,
     /// The bootstrap address, if the scenario ran against an existing cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bootstrap: Option<String>,
     /// Non-default settings of the brokers that the scenario started.
     pub broker_settings: BTreeMap<String, String>,
+    /// The brokers that described themselves over HTTP.
+    pub brokers: Vec<Host>,
+    /// The hosts that generated the load.
+    pub generators: Vec<Host>,
     /// The durability guarantee of an acknowledgment.
     pub durability: String,
-    /// The scenario after time scaling.
+    /// The scenario after scaling.
     pub scenario: Scenario,
     /// The steady rate, in records per second.
     pub steady_records_per_s: f64,
@@ -62,31 +45,68 @@ pub struct ScenarioResult {
     pub is_steady_measured: bool,
     /// The result of each phase, in order.
     pub phases: Vec<PhaseResult>,
-    /// The final result of each consumer group.
-    pub groups: Vec<GroupResult>,
+    /// The run in intervals of about equal length.
+    pub timeline: Vec<Interval>,
+    /// The broker events, in order.
+    pub events: Vec<AppliedEvent>,
     /// Records that were acknowledged.
     pub acknowledged: u64,
+    /// Records that were rejected, unconfirmed or never sent.
+    pub unacknowledged: u64,
+    /// The errors of the clients, with the number of records that each affected. Those of consumers affect none.
+    pub errors: BTreeMap<String, u64>,
+    /// The error codes in Produce responses by their Kafka names, including those of attempts that were retried.
+    pub produce_errors: BTreeMap<&'static str, u64>,
+    /// Batches that got no response and were sent again.
+    pub lost_responses: u64,
+    /// The final result of each consumer group.
+    pub groups: Vec<GroupResult>,
+    /// The latest read of the whole log, if there was one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub audit: Option<Audit>,
     /// Records that retention had removed by the end.
     pub removed_by_retention: u64,
     /// Records whose segment had expired when the load ended and that the brokers did not delete.
-    #[serde(default)]
     pub retention_overdue: u64,
     /// Records that the brokers deleted before their retention had ended.
-    #[serde(default)]
     pub deleted_early: u64,
-    /// The broker events, in order.
-    pub events: Vec<AppliedEvent>,
-    /// Whether the run was interrupted.
+    /// Whether the run ended before the groups could read the last records.
     pub is_interrupted: bool,
-    /// The correctness violations. Empty if the run passed.
-    pub violations: Vec<String>,
+    /// Circumstances that a reader of the results should know.
+    pub notes: Vec<String>,
+}
+
+/// The hardware of a broker or a generator.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Host {
+    /// The broker's id and zone, or the agent's address.
+    pub name: String,
+    /// The machine.
+    pub machine: Machine,
+    /// The cores of a broker, or the threads of a generator.
+    pub threads: u32,
+    /// The model or the name of each of a broker's drives.
+    pub drives: Vec<String>,
+}
+
+/// A broker event that a run has applied.
+#[derive(Clone, Debug, Serialize)]
+pub struct AppliedEvent {
+    /// Seconds since the start of the first phase.
+    pub at_s: f64,
+    /// The broker and what happened to it.
+    pub description: String,
 }
 
 /// The result of one phase.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct PhaseResult {
     /// The phase name.
     pub name: String,
+    /// What the phase had to achieve.
+    pub expect: Expectation,
+    /// Seconds since the load began.
+    pub start_s: f64,
     /// The actual duration, in seconds.
     pub seconds: f64,
     /// The offered rate, in records per second.
@@ -95,29 +115,34 @@ pub struct PhaseResult {
     pub records_per_s: f64,
     /// The acknowledged rate, in 10^6 bytes of record values per second.
     pub mb_per_s: f64,
-    /// Latency from scheduled send time to acknowledgment, for the records of this phase.
+    /// Latency from scheduled send time to the outcome, for the records of this phase.
     pub ack_latency: LatencySummary,
     /// The result of each consumer group, by name.
     pub groups: BTreeMap<String, GroupPhaseResult>,
+    /// Whether the phase ended early because no group had a backlog.
+    pub is_drained: bool,
+    /// The zones that were down at its start and its end, also according to the other brokers.
+    pub stopped_zones: Vec<String>,
     /// Total broker CPU seconds per 10^9 bytes of record values. `None` if the broker processes are
     /// unknown.
     pub broker_cpu_s_per_gb: Option<f64>,
     /// Peak total memory of the brokers, in 10^6 bytes.
     pub broker_memory_mb: Option<f64>,
-    /// The fraction of one CPU that the load generator used. A value near 1 means that the
-    /// generator was the bottleneck.
-    pub generator_cpu: f64,
-    /// Counts of failed records, unconfirmed records and other errors, by message.
+    /// The brokers' view.
+    pub brokers: BrokerUsage,
+    /// The busiest generator thread, including its waits for a CPU.
+    pub generator: Option<Busiest>,
+    /// The part of [`ScenarioResult::errors`] that occurred during the phase.
     pub errors: BTreeMap<String, u64>,
 }
 
 /// The result of one consumer group in one phase.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct GroupPhaseResult {
     /// Records read per second.
     pub records_per_s: f64,
     /// Latency from scheduled send time to consumption for the records of this phase, including
-    /// those consumed in a later phase.
+    /// those consumed in a later phase. It covers the records that were consumed on their producer's host.
     pub end_to_end_latency: LatencySummary,
     /// The maximum lag, in records.
     pub backlog_max: u64,
@@ -126,17 +151,79 @@ pub struct GroupPhaseResult {
 }
 
 /// The final result of a consumer group.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct GroupResult {
     /// The group name.
     pub name: String,
     /// The delivery counts.
     #[serde(flatten)]
     pub delivery: DeliveryResult,
+    /// Offset commits that failed because the group had rebalanced.
+    pub stale_commits: u64,
 }
 
-/// Per-record latency percentiles, in microseconds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// A comparison of what the brokers store with what the clients had observed before.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Audit {
+    /// The records in the log.
+    #[serde(flatten)]
+    pub log: DeliveryResult,
+    /// Describes each acknowledged offset commit that is missing.
+    pub lost_commits: Vec<String>,
+}
+
+/// The busiest resource of one kind.
+#[derive(Clone, Debug, Serialize)]
+pub struct Busiest {
+    /// The broker or generator that has it.
+    pub host: String,
+    /// The share of the time that it was busy, from 0 to 1.
+    pub utilization: f64,
+}
+
+/// The time that produce requests spent in one stage, over all brokers.
+#[derive(Clone, Debug, Serialize)]
+pub struct Stage {
+    /// `queue`, `collection`, `disk` or `replication`.
+    pub name: &'static str,
+    /// The mean, in milliseconds.
+    pub mean_ms: f64,
+    /// The 99th percentile, in milliseconds.
+    pub p99_ms: f64,
+}
+
+/// What the brokers measured during a phase. It is empty if they did not report.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct BrokerUsage {
+    /// The p99 from the arrival of a request to its response, in milliseconds.
+    pub p99_ms: Option<f64>,
+    /// The parts of that latency.
+    pub stages: Vec<Stage>,
+    /// The busiest core.
+    pub core: Option<Busiest>,
+    /// The busiest drive.
+    pub drive: Option<Busiest>,
+}
+
+/// One point of the plots.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Interval {
+    /// The end of the interval, in seconds since the load began.
+    pub at_s: f64,
+    /// Records scheduled per second.
+    pub scheduled_per_s: f64,
+    /// Records acknowledged per second.
+    pub acknowledged_per_s: f64,
+    /// Records consumed per second by all groups.
+    pub consumed_per_s: f64,
+    /// Records that were acknowledged and that the slowest group had not consumed.
+    pub lag: u64,
+    /// The latency of the acknowledgments that arrived.
+    pub ack_latency: LatencySummary,
+}
+
+/// Per-record latency percentiles, in microseconds. All are zero if there were no records.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct LatencySummary {
     /// The median.
     pub p50_us: u64,
@@ -149,7 +236,7 @@ pub struct LatencySummary {
 }
 
 impl LatencySummary {
-    /// Summarizes a histogram. All values are zero if it is empty.
+    /// Summarizes a histogram.
     pub fn from_latencies(latencies: &Latencies) -> Self {
         Self {
             p50_us: latencies.at_quantile(0.5),
@@ -158,44 +245,9 @@ impl LatencySummary {
             max_us: latencies.max_us(),
         }
     }
-}
 
-impl ScenarioResult {
-    /// Lists the delivery and retention violations. Unread records are not a violation if the run
-    /// was interrupted.
-    pub fn find_violations(&self) -> Vec<String> {
-        let mut violations = Vec::new();
-        if self.acknowledged == 0 {
-            violations.push("no records were acknowledged".to_owned());
-        }
-        for (records, description) in [
-            (self.retention_overdue, "expired records were not deleted"),
-            (
-                self.deleted_early,
-                "records were deleted before their retention ended",
-            ),
-        ] {
-            if records > 0 {
-                violations.push(format!("{records} {description}"));
-            }
-        }
-        for GroupResult { name, delivery } in &self.groups {
-            let unread = if self.is_interrupted {
-                0
-            } else {
-                delivery.unread
-            };
-            for (records, description) in [
-                (unread, "acknowledged records were never delivered"),
-                (delivery.duplicates, "records were stored twice"),
-                (delivery.out_of_order, "records were delivered out of order"),
-                (delivery.corrupt, "records were corrupt"),
-            ] {
-                if records > 0 {
-                    violations.push(format!("group {name}: {records} {description}"));
-                }
-            }
-        }
-        violations
+    /// One of the percentiles in milliseconds, or `None` if there were no records.
+    pub fn ms(&self, percentile: fn(&Self) -> u64) -> Option<f64> {
+        (*self != Self::default()).then(|| percentile(self) as f64 / 1e3)
     }
 }

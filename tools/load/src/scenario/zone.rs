@@ -16,15 +16,15 @@ pub struct ZoneCommands {
 }
 
 /// The outage during one run.
-pub struct Outage<'a> {
-    commands: &'a ZoneCommands,
+pub struct Outage {
+    commands: ZoneCommands,
     /// The process of a local cluster's last zone.
     local_pid: Option<u32>,
     stopping: Option<Child>,
 }
 
-impl<'a> Outage<'a> {
-    pub fn new(commands: &'a ZoneCommands, local_pid: Option<u32>) -> Self {
+impl Outage {
+    pub fn new(commands: ZoneCommands, local_pid: Option<u32>) -> Self {
         Self {
             commands,
             local_pid,
@@ -44,6 +44,10 @@ impl<'a> Outage<'a> {
         Ok(())
     }
 
+    pub fn has_begun(&self) -> bool {
+        self.stopping.is_some()
+    }
+
     /// Fails if the stop command has failed.
     pub fn check(&mut self) -> Result<(), Error> {
         let status = self
@@ -54,7 +58,7 @@ impl<'a> Outage<'a> {
     }
 
     /// Runs the start command, if the stop command was started.
-    pub fn end(mut self) -> Result<(), Error> {
+    pub fn end(&mut self) -> Result<(), Error> {
         let Some(mut child) = self.stopping.take() else {
             return Ok(());
         };

@@ -1,4 +1,4 @@
-//! The page of `bench acceptance`.
+//! The page of a scenario run.
 
 use corelog_tuning::quantity::{Unit, format_number};
 use maud::{Markup, html};
@@ -7,30 +7,23 @@ use super::axis::{Axis, Tick};
 use super::chart::{Chart, Point, Series};
 use super::charts::{format_compact, y_values};
 use super::document;
-use crate::acceptance::{
-    Busiest, Host, Interval, Measurements, PARTITIONS, PhaseResult, RECORD_BYTES,
-};
+use crate::scenario::{Busiest, Host, Interval, LatencySummary, PhaseResult, ScenarioResult};
 
-/// Renders the report of an acceptance run.
-pub fn page(run: &Measurements) -> String {
-    let verdict = run.verdict();
+/// Renders the report of a run.
+pub fn page(run: &ScenarioResult) -> String {
+    let verdict = &run.verdict;
+    let scenario = &run.scenario;
     let outcome = |passed| if passed { "passed" } else { "failed" };
-    let percent = |scale: f64| format_number(scale * 100.0);
-    let mut title = format!("corelog acceptance test: {}", outcome(verdict.passed));
-    if run.plan.rate_scale != 1.0 || run.plan.time_scale != 1.0 {
-        title += &format!(
-            " at {}% of the rate and {}% of the duration",
-            percent(run.plan.rate_scale),
-            percent(run.plan.time_scale)
-        );
-    }
+    let title = format!("corelog {}: {}", run.name, outcome(verdict.passed));
     let body = html! {
         p class="soft" {
-            "Keyed records of " (Unit::Bytes.format(RECORD_BYTES as f64)) " over " (PARTITIONS) " partitions ("
+            "Scenario: " (scenario.description) "." br;
+            "Records of " (Unit::Bytes.format(scenario.load.record_bytes as f64)) " over " (scenario.topic.partitions) " partitions ("
             (run.durability) ")." br; "corelog " (run.corelog_version) ", " (run.created_at) "."
         }
         p { strong { "Bottleneck. " } (verdict.bottleneck) }
         @for note in &run.notes { p { (note) } }
+        @for error in run.errors.keys() { p { "Client error: " (error) } }
         div class="wide" { table {
             thead { tr { th { "Check" } th { "Result" } th { "Measured" } } }
             tbody {
@@ -57,7 +50,7 @@ pub fn page(run: &Measurements) -> String {
     document(&title, &body)
 }
 
-fn charts(run: &Measurements) -> [Chart; 3] {
+fn charts(run: &ScenarioResult) -> [Chart; 3] {
     let series = |name: &str, value: fn(&Interval) -> Option<f64>| {
         let points = run.timeline.iter().filter_map(|interval| {
             let x = interval.at_s;
@@ -99,25 +92,26 @@ fn charts(run: &Measurements) -> [Chart; 3] {
         series("read", |interval| Some(interval.consumed_per_s)),
     ];
     let latencies = vec![
-        series("p50", |interval| Some(interval.ack_ms?.p50)),
-        series("p99", |interval| Some(interval.ack_ms?.p99)),
+        series("p50", |interval| interval.ack_latency.ms(|ack| ack.p50_us)),
+        series("p99", |interval| interval.ack_latency.ms(|ack| ack.p99_us)),
     ];
     let lag = vec![series("lag", |interval| Some(interval.lag as f64))];
+    let target_ms = run.phases.iter().find_map(|phase| phase.expect.ack_p99_ms);
     [
         chart(
             "Throughput",
-            "The test limits the rate of reads",
+            "A phase can limit the rate of reads",
             "records/s",
             rates,
         ),
         Chart {
             y: Axis::logarithmic(
                 "ms",
-                &[y_values(&latencies), vec![run.target_ms]].concat(),
+                &[y_values(&latencies), vec![target_ms.unwrap_or(1.0)]].concat(),
                 format_compact,
             ),
-            reference_line: Some(Tick {
-                value: run.target_ms,
+            reference_line: target_ms.map(|value| Tick {
+                value,
                 label: "p99 target".into(),
             }),
             ..chart(
@@ -140,7 +134,7 @@ fn charts(run: &Measurements) -> [Chart; 3] {
 fn by_phase(phases: &[PhaseResult], rows: &[Markup]) -> Markup {
     html! {
         div class="wide" { table {
-            thead { tr { td {} @for result in phases { th class="number" { (result.phase.kind.name()) } } } }
+            thead { tr { td {} @for result in phases { th class="number" { (result.name) } } } }
             tbody { @for row in rows { (row) } }
         } }
     }
@@ -156,21 +150,27 @@ fn row(phases: &[PhaseResult], name: &str, value: impl Fn(&PhaseResult) -> Optio
 }
 
 fn phases(phases: &[PhaseResult]) -> Markup {
+    let ack = |name, percentile: fn(&LatencySummary) -> u64| {
+        row(phases, name, |result| result.ack_latency.ms(percentile))
+    };
     let rows = [
-        row(phases, "Start, s", |result| Some(result.phase.start_s)),
-        row(phases, "Duration, s", |result| Some(result.phase.seconds)),
+        row(phases, "Start, s", |result| Some(result.start_s)),
+        row(phases, "Duration, s", |result| Some(result.seconds)),
         row(phases, "Offered records/s", |result| {
-            Some(result.phase.records_per_s)
+            Some(result.scheduled_records_per_s)
         }),
         row(phases, "Acknowledged records/s", |result| {
-            Some(result.acknowledged_per_s)
+            Some(result.records_per_s)
         }),
-        row(phases, "Ack p50, ms", |result| Some(result.ack_ms?.p50)),
-        row(phases, "Ack p99, ms", |result| Some(result.ack_ms?.p99)),
-        row(phases, "Ack p99.9, ms", |result| Some(result.ack_ms?.p999)),
-        row(phases, "Ack maximum, ms", |result| Some(result.ack_ms?.max)),
+        ack("Ack p50, ms", |latency| latency.p50_us),
+        ack("Ack p99, ms", |latency| latency.p99_us),
+        ack("Ack p99.9, ms", |latency| latency.p999_us),
+        ack("Ack maximum, ms", |latency| latency.max_us),
         row(phases, "End-to-end p99, ms", |result| {
-            Some(result.end_to_end_ms?.p99)
+            let groups = result.groups.values();
+            let latencies = groups.map(|group| group.end_to_end_latency);
+            let slowest = latencies.max_by_key(|latency| latency.p99_us)?;
+            slowest.ms(|latency| latency.p99_us)
         }),
     ];
     by_phase(phases, &rows)

@@ -2,14 +2,15 @@
 //! paused.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::error::Error;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use clap::{Parser, ValueEnum};
+use corelog_analysis::scenario::Scenario;
 use corelog_harness::clients::CLIENTS;
 use corelog_harness::zones::TestCluster;
-use corelog_harness::zones::load::Load;
+use corelog_load::scenario::Background;
 
 /// How long the failed broker stays down.
 const DOWNTIME: Duration = Duration::from_secs(6);
@@ -32,7 +33,7 @@ struct Arguments {
     /// How the broker fails.
     #[arg(long, value_enum, default_value_t = FailureMode::Kill)]
     failure: FailureMode,
-    /// Measure these clients with default settings instead of the built-in load. CORELOG_CLIENTS names their directory.
+    /// Measure these clients with default settings instead of the native client. CORELOG_CLIENTS names their directory.
     #[arg(long, value_delimiter = ',', value_parser = ["java", "confluent-kafka", "franz-go"], conflicts_with = "failure")]
     clients: Vec<String>,
 }
@@ -55,15 +56,17 @@ fn main() -> ExitCode {
     }
 }
 
-fn run(arguments: &Arguments) -> io::Result<()> {
+fn run(arguments: &Arguments) -> Result<(), Box<dyn Error>> {
     let mut zones = TestCluster::start()?;
     let addresses = zones.addresses();
     let partitions = arguments.partitions;
     zones.create_topic(TOPIC, partitions)?;
-    let load = arguments
-        .clients
-        .is_empty()
-        .then(|| Load::start(&addresses, TOPIC, partitions));
+    let load = if arguments.clients.is_empty() {
+        let scenario = Scenario::probes(partitions.cast_unsigned());
+        Some(Background::start(scenario, TOPIC, &addresses, &[])?)
+    } else {
+        None
+    };
     let clients = CLIENTS
         .iter()
         .filter(|client| arguments.clients.iter().any(|name| name == client.name));
@@ -105,13 +108,19 @@ fn run(arguments: &Arguments) -> io::Result<()> {
         }
         zones.wait_fully_replicated()?;
     }
-    if let Some(published) = load.map(Load::check) {
+    if let Some(load) = load {
+        load.wait_for_progress()?;
+        if let Some(violation) = load.finish()?.verdict.violations.pop() {
+            return Err(violation.into());
+        }
+        let partitions = load.ack_times();
         for (failure, is_controller) in failures {
-            let next = published
-                .iter()
-                .filter_map(|history| history.time_to_next_acknowledgement(failure));
+            let next = partitions.iter().filter_map(|times| {
+                let next = times.get(times.partition_point(|time| *time < failure))?;
+                Some(next.duration_since(failure))
+            });
             results
-                .entry(("built-in", is_controller))
+                .entry(("native", is_controller))
                 .or_default()
                 .extend(next.max());
         }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use corelog_analysis::acceptance::{BrokerUsage, Busiest, Host, Stage};
+use corelog_analysis::scenario::{BrokerUsage, Busiest, Host, Stage};
 use corelog_client::admin::AdminClient;
 use corelog_client::api::cluster::BrokerState;
 use corelog_client::api::drives::{DriveQuery, DriveState};
