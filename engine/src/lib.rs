@@ -34,6 +34,7 @@ pub mod quota;
 pub mod catalog;
 pub mod store;
 mod report;
+mod request_table;
 
 // Partitions.
 pub mod partition;

@@ -13,15 +13,12 @@ use crate::objects::{ObjectAction, ObjectResponse, ReferenceBounds};
 use crate::partition::gaps::NextRecord;
 use crate::partition::query::{Query, QueryResponse};
 use crate::rejection::Rejection;
+use crate::request_table::RetrySafety;
 use crate::share::{ShareAction, ShareFetch, ShareFetched, ShareResponse};
 use crate::time::Monotonic;
 use crate::transaction::{Marker, TransactionRequest, TransactionResponse};
 
-pub use crate::group::request::{
-    Commit, CommittedOffset, GroupAction, GroupDescription, GroupListing, GroupRequest,
-    GroupResponse, GroupState, Join, Joined, JoinedMember, LeavingMember, MemberDescription,
-    MemberFence, OffsetFetch, OffsetToCommit, Sync,
-};
+pub use crate::group::request::*;
 pub use crate::ids::RequestId;
 pub use crate::log::EpochEnd;
 pub use crate::partition::operation::{
@@ -112,6 +109,27 @@ impl Request {
             | Self::Transaction(partition, _)
             | Self::Marker(partition, _) => *partition,
         })
+    }
+
+    /// Whether the request may be sent again when its outcome is unknown.
+    pub fn retry_safety(&self) -> RetrySafety {
+        match self {
+            Self::Query(_, query) => query.rules().retry,
+            Self::Group(request) => request.action.rules().retry,
+            Self::Share(_, action) => action.rules().retry,
+            Self::Object(_, action) => action.rules().retry,
+            Self::Transaction(_, request) => request.action.rules().retry,
+            Self::Fetch(_)
+            | Self::FindOffset(_)
+            | Self::FindEpochEnd(_)
+            | Self::FindRecords(_)
+            | Self::DescribePartition(_)
+            | Self::DescribeReplicas(_)
+            | Self::ReferenceBounds(_) => RetrySafety::ReadOnly,
+            Self::ShareFetch(fetch) if fetch.lease.is_none() => RetrySafety::ReadOnly,
+            Self::DeleteRecords(..) | Self::Marker(..) => RetrySafety::Idempotent,
+            Self::Publish(_) | Self::Publishes(..) | Self::ShareFetch(_) => RetrySafety::Never,
+        }
     }
 
     /// The publishes that the request carries.

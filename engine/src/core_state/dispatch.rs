@@ -43,7 +43,7 @@ use crate::request::{
 };
 use crate::tier::Tier;
 use crate::time::Monotonic;
-use crate::transaction::{self, TransactionAction};
+use crate::transaction::{self};
 
 /// Interval between deadline checks of pending publishes and of failed logs, in milliseconds.
 const TIMEOUT_CHECK_INTERVAL_MS: u64 = 100;
@@ -402,21 +402,15 @@ impl Subsystems {
             }
             Request::FindOffset(find) => self.lookups.start(id, find, partitions, tier, cx),
             Request::Object(log, action) => {
-                let is_read = matches!(
-                    *action,
-                    ObjectAction::Find(_) | ObjectAction::NeedsDeletion(_)
-                );
-                self.catalogs.admit(log, !is_read, partitions, env)?;
+                let writes = action.rules().needs_writable_log;
+                self.catalogs.admit(log, writes, partitions, env)?;
                 self.catalogs.run(log, partitions, cx, |catalog, cx| {
                     catalog.handle(id, *action, cx)
                 });
             }
             Request::Transaction(log, request) => {
-                let is_read = matches!(
-                    request.action,
-                    TransactionAction::Describe | TransactionAction::List(_)
-                );
-                self.transactions.admit(log, !is_read, partitions, env)?;
+                let writes = request.action.rules().needs_writable_log;
+                self.transactions.admit(log, writes, partitions, env)?;
                 self.transactions
                     .run(log, partitions, cx, |coordinator, cx| {
                         coordinator.handle(id, *request, cx)

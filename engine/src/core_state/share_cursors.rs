@@ -55,7 +55,7 @@ impl ShareCursors {
     ) {
         if let Some(mut round) = self.rounds.remove(&source)
             && let Ok(Response::Share(response)) = result
-            && let ShareResponse::Status(status) = *response
+            && let ShareResponse::DescribeShare(status) = *response
         {
             round.lowest = round.lowest.min(status.source_cursor);
             self.advance(source, round, partitions, cx);
@@ -81,7 +81,7 @@ impl ShareCursors {
         cx.call(
             Caller::ShareCursor(source),
             log,
-            Request::Share(log, ShareAction::Describe),
+            Request::Share(log, ShareAction::DescribeShare),
         );
         self.rounds.insert(source, round);
     }

@@ -112,7 +112,9 @@ impl Verification {
             (is_same_epoch && !has_ended) || !holds(Rule::LateWriteRejected)
         };
         match result {
-            Ok(Response::Transaction(TransactionResponse::Added(serial))) if is_current(serial) => {
+            Ok(Response::Transaction(
+                TransactionResponse::Add(serial) | TransactionResponse::Verify(serial),
+            )) if is_current(serial) => {
                 match write {
                     Write::Publish(publish) => publish.serial = Some(serial),
                     Write::Commit(offsets) => offsets.commit.serial = Some(serial),

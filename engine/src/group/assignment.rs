@@ -12,7 +12,7 @@ use super::incremental::topic_entries;
 use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::state::Group;
-use crate::group::request::{GroupResponse, LeavingMember, MemberFence, Sync};
+use crate::group::request::{GroupResponse, LeavingMember, MemberFence, Sync, Synced};
 use crate::ids::{Generation, RequestId};
 use crate::limits::{GROUP_TOPIC_ENTRIES_MAX, MEMBER_BLOB_BYTES_MAX};
 use crate::rejection::Rejection;
@@ -149,11 +149,11 @@ impl Group {
 
     fn respond_to_sync(&self, id: RequestId, member_id: &str, ctx: &mut Context<'_>) {
         let member = self.members.get(member_id);
-        let synced = GroupResponse::Synced {
+        let synced = GroupResponse::Sync(Synced {
             assignment: member.map_or_else(Bytes::new, |member| member.assignment.clone()),
             protocol_type: self.protocol_type.clone(),
             protocol: self.protocol.clone(),
-        };
+        });
         ctx.reply(id, Ok(synced));
     }
 

@@ -35,7 +35,7 @@ impl Group {
                 if let Some(generation) = emptied {
                     self.complete_record_empty(generation, result.is_ok(), ctx);
                 }
-                ctx.reply(id, result.map(|()| GroupResponse::Committed(results)));
+                ctx.reply(id, result.map(|()| GroupResponse::Commit(results)));
             }
             Change::Transaction {
                 id,
@@ -58,7 +58,7 @@ impl Group {
                     }
                 }
                 if let Some(id) = id {
-                    ctx.reply(id, result.map(|()| GroupResponse::OffsetsDeleted(results)));
+                    ctx.reply(id, result.map(|()| GroupResponse::DeleteOffsets(results)));
                 }
             }
             Change::Assignment {

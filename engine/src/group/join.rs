@@ -10,7 +10,7 @@ use super::rebalance::Phase;
 use super::record::{INCREMENTAL_HEADER, RecordedGroup};
 use super::settings::{NAME_BYTES_MAX, PROTOCOLS_MAX};
 use super::state::{Group, Member};
-use crate::group::request::{GroupResponse, Join};
+use crate::group::request::{GroupResponse, Join, JoinOutcome};
 use crate::ids::RequestId;
 use crate::limits::MEMBER_BLOB_BYTES_MAX;
 use crate::rejection::{GroupLimit, Rejection};
@@ -146,13 +146,23 @@ impl Group {
             return self.join_as_replacement(id, join, ctx);
         }
         if self.pending_members.contains_key(&member_id) {
-            return ctx.reply(id, Ok(GroupResponse::MemberIdRequired(member_id)));
+            return ctx.reply(
+                id,
+                Ok(GroupResponse::Join(JoinOutcome::MemberIdRequired(
+                    member_id,
+                ))),
+            );
         }
         if join.member_id_required && join.instance_id.is_none() {
             let timeout_ms = u64::from(join.session_timeout_ms);
             let deadline = ctx.now.monotonic.plus_ms(timeout_ms);
             self.add_pending_member(member_id.clone(), deadline);
-            return ctx.reply(id, Ok(GroupResponse::MemberIdRequired(member_id)));
+            return ctx.reply(
+                id,
+                Ok(GroupResponse::Join(JoinOutcome::MemberIdRequired(
+                    member_id,
+                ))),
+            );
         }
         self.join_as_new(id, member_id, join, ctx);
     }

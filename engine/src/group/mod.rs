@@ -241,7 +241,7 @@ impl Coordinator {
         }
         if !self.groups.contains_key(&name) {
             let response = match self.missing_group_response(&request.action) {
-                Some(Ok(GroupResponse::TransactionEnded)) => {
+                Some(Ok(GroupResponse::EndTransaction(()))) => {
                     return transactions::acknowledge_marker(id, &mut self.context(now, out));
                 }
                 Some(response) => response,
@@ -285,7 +285,7 @@ impl Coordinator {
         match append.change {
             Change::Snapshot => self.snapshot.on_appended(result.is_ok(), append.bytes),
             Change::Barrier(id) => {
-                let response = result.map(|()| GroupResponse::TransactionEnded);
+                let response = result.map(|()| GroupResponse::EndTransaction(()));
                 self.context(now, out).reply(id, response);
             }
             Change::TopicPurged(topic) => self.complete_topic_purge(topic, result, now),
@@ -565,7 +565,7 @@ impl Coordinator {
             GroupAction::ListAfter(after) => Some(self.list(tenant, after, LISTED_BYTES_MAX)),
             GroupAction::ListAll => {
                 let all = self.groups.keys().map(|id| (id.tenant, (*id.name).into()));
-                Some(GroupResponse::ListedAll(all.collect()))
+                Some(GroupResponse::ListAll(all.collect()))
             }
             _ => None,
         }
@@ -585,7 +585,7 @@ impl Coordinator {
             bytes += listing.topics.as_deref().map_or(0, size_of_val);
             listed.push(listing);
         }
-        GroupResponse::Listed(listed)
+        GroupResponse::ListAfter(listed)
     }
 
     /// The response for a group that does not exist, or `None` if the action creates the group.
@@ -609,7 +609,7 @@ impl Coordinator {
             GroupAction::CommitInTransaction(request) if request.commit.is_standalone() => {
                 return None;
             }
-            GroupAction::EndTransaction(_) => Ok(GroupResponse::TransactionEnded),
+            GroupAction::EndTransaction(_) => Ok(GroupResponse::EndTransaction(())),
             GroupAction::Join(_)
             | GroupAction::JoinIncrementally(_)
             | GroupAction::MemberHeartbeat(_)
@@ -619,20 +619,22 @@ impl Coordinator {
                 Err(Rejection::IllegalGeneration(None))
             }
             GroupAction::Leave(leaving) => {
-                Ok(GroupResponse::Left(vec![
+                Ok(GroupResponse::Leave(vec![
                     Err(Rejection::UnknownMember);
                     leaving.len()
                 ]))
             }
-            GroupAction::FetchOffsets(_) => Ok(GroupResponse::Offsets(Vec::new())),
-            GroupAction::Describe => Ok(GroupResponse::Described(describe::dead_group())),
-            GroupAction::DescribeProgress => Ok(GroupResponse::Progress(GroupProgress::default())),
+            GroupAction::FetchOffsets(_) => Ok(GroupResponse::FetchOffsets(Vec::new())),
+            GroupAction::DescribeGroup => Ok(GroupResponse::DescribeGroup(describe::dead_group())),
+            GroupAction::DescribeProgress => {
+                Ok(GroupResponse::DescribeProgress(GroupProgress::default()))
+            }
             GroupAction::ListAfter(_) | GroupAction::ListAll => {
                 unreachable!("a listing has no group")
             }
-            GroupAction::Delete
-            | GroupAction::DeleteOffsets(_)
-            | GroupAction::DeleteUnsubscribedOffsets(..) => Err(Rejection::GroupIdNotFound),
+            GroupAction::DeleteGroup | GroupAction::DeleteOffsets(..) => {
+                Err(Rejection::GroupIdNotFound)
+            }
         })
     }
 
@@ -677,12 +679,12 @@ impl Coordinator {
             GroupAction::Heartbeat(fence) => {
                 let result = group
                     .heartbeat(&fence, ctx)
-                    .map(|()| GroupResponse::Heartbeat);
+                    .map(|()| GroupResponse::Heartbeat(()));
                 ctx.reply(id, result);
             }
             GroupAction::Leave(leaving) => {
                 let left = group.leave(leaving, ctx);
-                ctx.reply(id, Ok(GroupResponse::Left(left)));
+                ctx.reply(id, Ok(GroupResponse::Leave(left)));
             }
             GroupAction::Commit(commit) => group.commit(id, commit, ctx),
             GroupAction::FetchOffsets(request) => {
@@ -698,12 +700,12 @@ impl Coordinator {
             }
             GroupAction::DescribeProgress => {
                 let progress = group.describe_progress(metadata.image);
-                ctx.reply(id, Ok(GroupResponse::Progress(progress)));
+                ctx.reply(id, Ok(GroupResponse::DescribeProgress(progress)));
             }
-            GroupAction::Describe => {
+            GroupAction::DescribeGroup => {
                 let mut description = group.describe();
                 description.standalone_idle_ms = group.standalone_idle_ms(ctx);
-                ctx.reply(id, Ok(GroupResponse::Described(description)));
+                ctx.reply(id, Ok(GroupResponse::DescribeGroup(description)));
             }
             GroupAction::ListAfter(_) | GroupAction::ListAll => {
                 unreachable!("a listing has no group")
@@ -715,12 +717,9 @@ impl Coordinator {
                 group.commit_in_transaction(id, *commit, ctx)
             }
             GroupAction::EndTransaction(marker) => group.end_transaction(id, marker, ctx),
-            GroupAction::Delete => group.delete(Some(id), ctx),
-            GroupAction::DeleteOffsets(partitions) => {
-                group.delete_offsets(id, None, partitions, ctx);
-            }
-            GroupAction::DeleteUnsubscribedOffsets(generation, partitions) => {
-                group.delete_offsets(id, Some(generation), partitions, ctx);
+            GroupAction::DeleteGroup => group.delete(Some(id), ctx),
+            GroupAction::DeleteOffsets(partitions, generation) => {
+                group.delete_offsets(id, generation, partitions, ctx);
             }
         }
     }
@@ -737,7 +736,8 @@ impl Coordinator {
         if let (Change::Deletion(id), Ok(())) = (&append.change, result) {
             self.remove_group(name);
             if let Some(id) = *id {
-                self.context(now, out).reply(id, Ok(GroupResponse::Deleted));
+                self.context(now, out)
+                    .reply(id, Ok(GroupResponse::DeleteGroup(())));
             }
         } else if self.groups.contains_key(name) {
             self.with_group(name, now, out, |group, ctx| {

@@ -56,7 +56,7 @@ impl Group {
             }
         }
         if offsets.is_empty() {
-            return ctx.reply(id, Ok(GroupResponse::Committed(results)));
+            return ctx.reply(id, Ok(GroupResponse::Commit(results)));
         }
         keep_last(&mut offsets, |(partition, _)| *partition);
         for entry in starts {
@@ -214,7 +214,7 @@ impl Group {
                 .chain(self.initial_offsets(partitions, image))
                 .collect(),
         };
-        Ok(GroupResponse::Offsets(offsets))
+        Ok(GroupResponse::FetchOffsets(offsets))
     }
 
     /// Handles an OffsetDelete request. `generation` is the generation in which the caller verified
@@ -254,7 +254,7 @@ impl Group {
             .chain(changes.records(&self.id))
             .collect::<Vec<_>>();
         if records.is_empty() {
-            return ctx.reply(id, Ok(GroupResponse::OffsetsDeleted(results)));
+            return ctx.reply(id, Ok(GroupResponse::DeleteOffsets(results)));
         }
         let change = Change::OffsetsRemoved {
             id: Some(id),

@@ -28,7 +28,7 @@ use super::pending::{Change, Context};
 use super::record::{Key, encode_generation};
 use super::settings::{GENERATION_BLOCK, RETRY_MS};
 use super::state::{Group, Member};
-use crate::group::request::{GroupResponse, Joined, JoinedMember};
+use crate::group::request::{GroupResponse, JoinOutcome, Joined, JoinedMember};
 use crate::ids::{Generation, RequestId};
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
@@ -398,7 +398,10 @@ impl Group {
             members,
             skip_assignment,
         };
-        ctx.reply(request, Ok(GroupResponse::Joined(joined)));
+        ctx.reply(
+            request,
+            Ok(GroupResponse::Join(JoinOutcome::Joined(joined))),
+        );
     }
 
     fn joined_members(&self) -> Vec<JoinedMember> {

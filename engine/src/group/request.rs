@@ -3,6 +3,7 @@
 //! Brokers forward them to peers that may run the previous version, so changes must follow the rules of
 //! [`crate::encoding`].
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -18,6 +19,8 @@ use crate::ids::{
 use crate::metadata::GroupType;
 use crate::producer::{Marker, TransactionRef};
 use crate::rejection::Rejection;
+use crate::request_table::{RetrySafety, Rules, requests};
+use crate::tenant::GroupAccess;
 
 /// A group request, sent to the core that owns the group's partition of the offsets topic.
 #[derive(Clone, Debug, Encode, Decode)]
@@ -43,66 +46,156 @@ impl GroupRequest {
     }
 }
 
-/// A group operation.
-#[derive(Clone, Debug, Encode, Decode)]
-pub enum GroupAction {
-    /// Join or rejoin the group. Waits for the other members.
+/// What a principal must be allowed to do for a request to a group coordinator. Unless stated otherwise, the group must be
+/// of its own tenant.
+#[derive(Clone, Copy, Debug)]
+pub enum Access<'a> {
+    /// Access the group.
+    Group(GroupAccess),
+    /// Describe the group. An operator may instead name another tenant, for the lag metrics.
+    Offsets,
+    /// Read the group, describe the subscribed topics, and be the principal that the heartbeat names.
+    Member(&'a MemberHeartbeat),
+    /// Read the group and the topics of the offsets.
+    Commit(&'a Commit),
+    /// Like `Commit`, and write to the transactional id.
+    TransactionalCommit(&'a TransactionalCommit),
+    /// Delete the group, and read the topics of these partitions.
+    DeleteOffsets(&'a [PartitionId]),
+    /// Nothing, because the service filters the response.
+    Listing,
+    /// Describe the cluster. The request covers all tenants.
+    DescribeCluster,
+    /// Only brokers may send the request.
+    Brokers,
+}
+
+requests! {
+    /// A group operation.
+    pub enum GroupAction: Rules<Access<'_>>;
+    /// The response to a [`GroupAction`].
+    pub enum GroupResponse;
+
+    /// Joins or rejoins the group. Waits for the other members.
     #[n(0)]
-    Join(#[n(0)] Join),
-    /// Receive the assignment, which the group leader provides in its own sync. Waits for the
-    /// leader.
+    Join(#[n(0)] join: Join) as Join -> JoinOutcome {
+        access: Access::Group(GroupAccess::Read),
+        retry: RetrySafety::Idempotent,
+    }
+
+    /// Returns the assignment, which the group leader provides in its own sync. Waits for the leader.
     #[n(1)]
-    Sync(#[n(0)] Sync),
-    /// Renew the member's session.
+    Sync(#[n(0)] sync: Sync) as Sync -> Synced {
+        access: Access::Group(GroupAccess::Read),
+        retry: RetrySafety::Idempotent,
+    }
+
+    /// Renews a member's session.
     #[n(2)]
-    Heartbeat(#[n(0)] MemberFence),
-    /// Remove members from the group.
+    Heartbeat(#[n(0)] fence: MemberFence) -> () {
+        access: Access::Group(GroupAccess::Read),
+        retry: RetrySafety::Idempotent,
+    }
+
+    /// Removes members from the group, and returns one result per member.
     #[n(3)]
-    Leave(#[n(0)] Vec<LeavingMember>),
-    /// Commit offsets.
+    Leave(#[n(0)] members: Vec<LeavingMember>) -> Vec<Result<(), Rejection>> {
+        access: Access::Group(GroupAccess::Read),
+        retry: RetrySafety::Idempotent,
+    }
+
+    /// Commits offsets.
     #[n(4)]
-    Commit(#[n(0)] Commit),
-    /// Read committed offsets.
+    Commit(#[n(0)] commit: Commit) as Commit -> PartitionResults {
+        access: Access::Commit(commit),
+        retry: RetrySafety::Idempotent,
+    }
+
+    /// Returns committed offsets. Partitions without one are omitted.
     #[n(5)]
-    FetchOffsets(#[n(0)] OffsetFetch),
-    /// Describe the group's state and members.
+    FetchOffsets(#[n(0)] fetch: OffsetFetch) as OffsetFetch -> Vec<CommittedOffset> {
+        access: Access::Offsets,
+        retry: RetrySafety::ReadOnly,
+    }
+
+    /// Returns the group's state and members. An unknown group is `Dead` and has no members.
     #[n(6)]
-    Describe,
-    /// Remove an empty group and its offsets.
+    DescribeGroup -> GroupDescription {
+        access: Access::Group(GroupAccess::Describe),
+        retry: RetrySafety::ReadOnly,
+    }
+
+    /// Removes an empty group and its offsets.
     #[n(8)]
-    Delete,
-    /// Delete committed offsets of an empty group.
+    DeleteGroup -> () {
+        access: Access::Group(GroupAccess::Delete),
+        retry: RetrySafety::Idempotent,
+    }
+
+    /// Deletes committed offsets. The caller has verified that no member of the given generation subscribes to their
+    /// topics. Without a generation, the group must be empty.
     #[n(9)]
-    DeleteOffsets(#[n(0)] Vec<PartitionId>),
-    /// Delete committed offsets. The caller has verified that no member of the given generation
-    /// subscribes to their topics.
-    #[n(10)]
-    DeleteUnsubscribedOffsets(#[n(0)] Generation, #[n(1)] Vec<PartitionId>),
-    /// List the groups of all tenants in this coordinator partition. Never forwarded.
+    DeleteOffsets(#[n(0)] partitions: Vec<PartitionId>, #[n(1)] generation: Option<Generation>) -> PartitionResults {
+        access: Access::DeleteOffsets(partitions),
+        retry: RetrySafety::Idempotent,
+    }
+
+    /// Lists the groups of all tenants in this coordinator partition. Never forwarded.
     #[n(11)]
-    ListAll,
-    /// Join, stay in or leave a consumer group (KIP-848) or a share group (KIP-932).
+    ListAll -> Vec<(TenantId, String)> {
+        access: Access::DescribeCluster,
+        retry: RetrySafety::ReadOnly,
+    }
+
+    /// Joins, stays in or leaves a consumer group (KIP-848) or a share group (KIP-932).
     #[n(12)]
-    MemberHeartbeat(#[n(0)] alloc::boxed::Box<MemberHeartbeat>),
-    /// Create a share group, unless it exists.
+    MemberHeartbeat(#[n(0)] heartbeat: Box<MemberHeartbeat>) as MemberHeartbeat -> MemberStatus {
+        access: Access::Member(heartbeat),
+        retry: RetrySafety::Idempotent,
+    }
+
+    /// Durably creates a share group, unless it exists. Fails with [`Rejection::WrongGroupType`] if a group of another type
+    /// has the id.
     #[n(13)]
-    ClaimShareGroup,
-    /// Like [`Self::Join`], for an HTTP member. Converts a classic group to a consumer group if possible.
+    ClaimShareGroup -> () {
+        access: Access::Group(GroupAccess::Read),
+        retry: RetrySafety::Idempotent,
+    }
+
+    /// Like [`Join`], for an HTTP member. Converts a classic group to a consumer group if possible.
     #[n(14)]
-    JoinIncrementally(#[n(0)] Join),
-    /// Commit offsets as part of a transaction. The response is that of [`Self::Commit`].
+    JoinIncrementally(#[n(0)] join: Join) like Join {
+        access: Access::Group(GroupAccess::Read),
+        retry: RetrySafety::Idempotent,
+    }
+
+    /// Commits offsets as part of a transaction.
     #[n(15)]
-    CommitInTransaction(#[n(0)] alloc::boxed::Box<TransactionalCommit>),
-    /// Apply or discard the offsets of a transaction. Only for brokers.
+    CommitInTransaction(#[n(0)] commit: Box<TransactionalCommit>) as TransactionalCommit like Commit {
+        access: Access::TransactionalCommit(commit),
+        retry: RetrySafety::Idempotent,
+    }
+
+    /// Applies or discards the offsets of a transaction.
     #[n(16)]
-    EndTransaction(#[n(0)] Marker),
-    /// Lists a bounded number of the tenant's groups that follow this id, in order. The
-    /// response is empty only if none follows.
+    EndTransaction(#[n(0)] marker: Marker) -> () {
+        access: Access::Brokers,
+        retry: RetrySafety::Idempotent,
+    }
+
+    /// Lists a bounded number of the tenant's groups that follow this id, in order. The response is empty only if none follows.
     #[n(17)]
-    ListAfter(#[n(0)] String),
-    /// Describe the added partitions that are withheld from the group.
+    ListAfter(#[n(0)] after: String) -> Vec<GroupListing> {
+        access: Access::Listing,
+        retry: RetrySafety::ReadOnly,
+    }
+
+    /// Describes the added partitions that are withheld from the group.
     #[n(18)]
-    DescribeProgress,
+    DescribeProgress -> GroupProgress {
+        access: Access::Group(GroupAccess::Describe),
+        retry: RetrySafety::ReadOnly,
+    }
 }
 
 impl GroupAction {
@@ -263,69 +356,33 @@ pub struct OffsetFetch {
     pub requires_stable: bool,
 }
 
-/// The response to a [`GroupAction`].
+/// The response to [`Join`].
 #[derive(Clone, Debug, Encode, Decode)]
-pub enum GroupResponse {
-    /// Response to [`GroupAction::Join`].
+pub enum JoinOutcome {
+    /// The member has joined.
     #[n(0)]
     Joined(#[n(0)] Joined),
-    /// The client must rejoin with this member id ([`Rejection::MemberIdRequired`]).
+    /// The client must join again with this member id (KIP-394).
     #[n(1)]
     MemberIdRequired(#[n(0)] String),
-    /// Response to [`GroupAction::Sync`].
-    #[n(2)]
-    Synced {
-        /// The member's assignment.
-        #[cbor(n(0), with = "byte_strings")]
-        assignment: Bytes,
-        /// The group's protocol type.
-        #[n(1)]
-        protocol_type: String,
-        /// The chosen protocol.
-        #[n(2)]
-        protocol: String,
-    },
-    /// Response to [`GroupAction::Heartbeat`].
-    #[n(3)]
-    Heartbeat,
-    /// Response to [`GroupAction::Leave`], with one result per member.
-    #[n(4)]
-    Left(#[n(0)] Vec<Result<(), Rejection>>),
-    /// Response to [`GroupAction::Commit`], with one result per partition.
-    #[n(5)]
-    Committed(#[n(0)] Vec<(PartitionId, Result<(), Rejection>)>),
-    /// Response to [`GroupAction::FetchOffsets`]. Partitions without a committed offset are
-    /// omitted.
-    #[n(6)]
-    Offsets(#[n(0)] Vec<CommittedOffset>),
-    /// Response to [`GroupAction::Describe`]. An unknown group is `Dead` and has no members.
-    #[n(7)]
-    Described(#[n(0)] GroupDescription),
-    /// Response to [`GroupAction::ListAfter`].
-    #[n(8)]
-    Listed(#[n(0)] Vec<GroupListing>),
-    /// Response to [`GroupAction::Delete`].
-    #[n(9)]
-    Deleted,
-    /// Response to an offset deletion, with one result per partition.
-    #[n(10)]
-    OffsetsDeleted(#[n(0)] Vec<(PartitionId, Result<(), Rejection>)>),
-    /// Response to [`GroupAction::ListAll`].
-    #[n(11)]
-    ListedAll(#[n(0)] Vec<(TenantId, String)>),
-    /// Response to [`GroupAction::MemberHeartbeat`].
-    #[n(12)]
-    MemberStatus(#[n(0)] MemberStatus),
-    /// Response to [`GroupAction::ClaimShareGroup`].
-    #[n(13)]
-    Claimed,
-    /// Response to [`GroupAction::EndTransaction`].
-    #[n(14)]
-    TransactionEnded,
-    /// Response to [`GroupAction::DescribeProgress`].
-    #[n(15)]
-    Progress(#[n(0)] GroupProgress),
 }
+
+/// The response to [`Sync`].
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct Synced {
+    /// The member's assignment.
+    #[cbor(n(0), with = "byte_strings")]
+    pub assignment: Bytes,
+    /// The group's protocol type.
+    #[n(1)]
+    pub protocol_type: String,
+    /// The chosen protocol.
+    #[n(2)]
+    pub protocol: String,
+}
+
+/// The result for each partition of a commit or an offset deletion.
+pub type PartitionResults = Vec<(PartitionId, Result<(), Rejection>)>;
 
 /// A successful JoinGroup response.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]

@@ -200,10 +200,10 @@ impl Group {
         }
         results.truncate(requested);
         if results.iter().all(|(_, result)| result.is_err()) {
-            return ctx.reply(id, Ok(GroupResponse::Committed(results)));
+            return ctx.reply(id, Ok(GroupResponse::Commit(results)));
         }
         keep_last(&mut changes.added, |(key, _)| key.partition);
-        self.append_transaction(id, changes, GroupResponse::Committed(results), ctx);
+        self.append_transaction(id, changes, GroupResponse::Commit(results), ctx);
     }
 
     /// Unlike in OffsetCommit, a producer that names no member may commit while the group has members, and a
@@ -257,7 +257,7 @@ impl Group {
         if changes.removed.is_empty() {
             return acknowledge_marker(id, ctx);
         }
-        self.append_transaction(id, changes, GroupResponse::TransactionEnded, ctx);
+        self.append_transaction(id, changes, GroupResponse::EndTransaction(()), ctx);
     }
 
     fn append_transaction(

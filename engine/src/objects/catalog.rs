@@ -120,7 +120,7 @@ impl StateMachine for Catalog {
             Ok(_) | Err(StoreError::NotFound) => Err(Rejection::UploadIncomplete),
             Err(StoreError::Unavailable) => Err(Rejection::ObjectStoreUnavailable),
         };
-        let response = result.map(|()| ObjectResponse::Done);
+        let response = result.map(ObjectResponse::Pin);
         cx.reply(id, response);
     }
 
@@ -150,28 +150,27 @@ impl StateMachine for Catalog {
 
 impl Catalog {
     pub fn handle(&mut self, id: RequestId, action: ObjectAction, cx: &mut StateContext) {
-        let done = |()| ObjectResponse::Done;
         let response = match action {
-            ObjectAction::Open(open) => self.open(open, cx).map(ObjectResponse::Opened),
-            ObjectAction::Finish(finish) => self.finish(&finish, cx).map(done),
+            ObjectAction::Open(open) => self.open(open, cx).map(ObjectResponse::Open),
+            ObjectAction::Finish(finish) => self.finish(&finish, cx).map(ObjectResponse::Finish),
             ObjectAction::Find(find) => match self.find(&find, cx) {
                 Ok(()) => {
-                    let found = StateEffect::Reply(id, Ok(ObjectResponse::Done));
+                    let found = StateEffect::Reply(id, Ok(ObjectResponse::Find(())));
                     return cx.outputs.immediate.push(found);
                 }
                 Err(rejection) => Err(rejection),
             },
-            ObjectAction::Adopt(adopt) => self.adopt(&adopt, cx).map(done),
+            ObjectAction::Adopt(adopt) => self.adopt(&adopt, cx).map(ObjectResponse::Adopt),
             // Until this core has applied the deletion, it may accept further pins.
             ObjectAction::NeedsDeletion(topic) => Ok(ObjectResponse::NeedsDeletion(
                 !cx.is_deleted(topic) || self.table.awaits(topic),
             )),
             ObjectAction::List(list) => {
-                Ok(ObjectResponse::Listed(self.list(list.after.map(ObjectId))))
+                Ok(ObjectResponse::List(self.list(list.after.map(ObjectId))))
             }
             ObjectAction::Settle(settle) => {
                 self.settle(&settle);
-                Ok(ObjectResponse::Done)
+                Ok(ObjectResponse::Settle(()))
             }
             ObjectAction::Pin(pin) => match self.check_pin(&pin, cx) {
                 Ok(Some(object))
@@ -185,7 +184,7 @@ impl Catalog {
                     }
                     Err(Rejection::Overloaded)
                 }
-                _ => self.pin(&pin, cx).map(done),
+                _ => self.pin(&pin, cx).map(ObjectResponse::Pin),
             },
         };
         cx.reply(id, response);

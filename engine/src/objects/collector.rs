@@ -337,7 +337,7 @@ impl Check {
     fn on_response(&mut self, token: u64, result: CallResult) {
         let held = match result {
             Ok(CallResponse::Share(response)) => match *response {
-                ShareResponse::Held(held) => held,
+                ShareResponse::FindHeld(held) => held,
                 _ => Vec::new(),
             },
             _ => Vec::new(),

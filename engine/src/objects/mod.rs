@@ -25,11 +25,7 @@ pub use corelog_batch::payload::{ObjectId, PAYLOAD_BYTES_MAX, PayloadRef};
 
 pub(crate) use self::calls::{CallResponse, CatalogCall};
 pub(crate) use self::catalog::Catalog;
-pub use self::operation::{
-    AdoptObject, CompactionBounds, FindObject, FinishUpload, ListObjects, ObjectAction, ObjectInfo,
-    ObjectResponse, ObjectState, OpenUpload, PinObject, ReferenceBounds, Session, SettlePin,
-    Ticket,
-};
+pub use self::operation::*;
 use crate::ids::{LeaderEpoch, PartitionId, PartitionIndex, TenantId};
 use crate::metadata::Image;
 

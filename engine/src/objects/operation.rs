@@ -9,73 +9,111 @@ use minicbor::{Decode, Encode};
 use super::object_id;
 use crate::batch_validation::reference;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, TenantId, TopicId};
+use crate::request_table::{LogRules, RetrySafety, requests};
+use crate::tenant::TopicAccess;
 
-/// An operation on a partition of the catalog.
-#[derive(Clone, Debug, Encode, Decode)]
-pub enum ObjectAction {
-    /// Requires write access to the topic.
-    #[n(0)]
-    Open(#[n(0)] OpenUpload),
-    /// Requires write access to the topic.
-    #[n(1)]
-    Finish(#[n(0)] FinishUpload),
-    /// Requires read access to the topic.
-    #[n(2)]
-    Find(#[n(0)] FindObject),
-    /// For operators.
-    #[n(3)]
-    List(#[n(0)] ListObjects),
-    /// Only for brokers.
-    #[n(4)]
-    Pin(#[n(0)] PinObject),
-    /// Only for brokers.
-    #[n(5)]
-    Settle(#[n(0)] SettlePin),
-    /// For operators.
-    #[n(6)]
-    Adopt(#[n(0)] AdoptObject),
-    /// Asks whether the catalog still needs the metadata to list this topic as deleted. Only for brokers.
-    #[n(7)]
-    NeedsDeletion(#[n(0)] TopicId),
+/// What a principal must be allowed to do for a request to the catalog.
+#[derive(Clone, Copy, Debug)]
+pub enum Access {
+    /// Access this topic.
+    Topic(TopicAccess, TopicId),
+    /// Describe the cluster.
+    DescribeCluster,
+    /// Change the cluster.
+    AlterCluster,
+    /// Only brokers may send the request.
+    Brokers,
 }
 
-/// The response to an [`ObjectAction`].
-#[derive(Clone, Debug, Encode, Decode)]
-pub enum ObjectResponse {
-    /// Response to [`OpenUpload`].
+requests! {
+    /// An operation on a partition of the catalog: that of [`super::catalog_for`] for a new session, and otherwise that of
+    /// [`super::catalog_of`].
+    pub enum ObjectAction: LogRules<Access>;
+    /// The response to an [`ObjectAction`].
+    pub enum ObjectResponse;
+
+    /// See [`OpenUpload`].
     #[n(0)]
-    Opened(#[n(0)] Session),
-    /// Response to [`ListObjects`].
+    Open(#[n(0)] open: OpenUpload) as OpenUpload -> Session {
+        access: Access::Topic(TopicAccess::Write, open.topic),
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: true,
+    }
+
+    /// See [`FinishUpload`].
     #[n(1)]
-    Listed(#[n(0)] Vec<ObjectInfo>),
-    /// Response to the other actions.
+    Finish(#[n(0)] finish: FinishUpload) as FinishUpload -> () {
+        access: Access::Topic(TopicAccess::Write, finish.topic),
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: true,
+    }
+
+    /// See [`FindObject`].
     #[n(2)]
-    Done,
-    /// Response to [`ObjectAction::NeedsDeletion`].
+    Find(#[n(0)] find: FindObject) as FindObject -> () {
+        access: Access::Topic(TopicAccess::Read, find.topic),
+        retry: RetrySafety::ReadOnly,
+        needs_writable_log: false,
+    }
+
+    /// See [`ListObjects`].
     #[n(3)]
-    NeedsDeletion(#[n(0)] bool),
+    List(#[n(0)] list: ListObjects) as ListObjects -> Vec<ObjectInfo> {
+        access: Access::DescribeCluster,
+        retry: RetrySafety::ReadOnly,
+        needs_writable_log: true,
+    }
+
+    /// See [`PinObject`].
+    #[n(4)]
+    Pin(#[n(0)] pin: PinObject) as PinObject -> () {
+        access: Access::Brokers,
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: true,
+    }
+
+    /// See [`SettlePin`].
+    #[n(5)]
+    Settle(#[n(0)] settle: SettlePin) as SettlePin -> () {
+        access: Access::Brokers,
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: true,
+    }
+
+    /// See [`AdoptObject`].
+    #[n(6)]
+    Adopt(#[n(0)] adopt: AdoptObject) as AdoptObject -> () {
+        access: Access::AlterCluster,
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: true,
+    }
+
+    /// Whether the catalog still needs the metadata to list this topic as deleted.
+    #[n(7)]
+    NeedsDeletion(#[n(0)] topic: TopicId) -> bool {
+        access: Access::Brokers,
+        retry: RetrySafety::ReadOnly,
+        needs_writable_log: false,
+    }
 }
 
 /// Opens an upload session. A repeated request may open a second one, which expires unused.
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct OpenUpload {
-    /// See [`super::catalog_for`].
-    #[n(0)]
-    pub catalog: PartitionId,
     /// The topic to which the payload can be published.
-    #[n(1)]
+    #[n(0)]
     pub topic: TopicId,
     /// The size in bytes, or its upper bound if the digest is unknown.
-    #[n(2)]
+    #[n(1)]
     pub size: u64,
     /// The digest, or `None` if [`FinishUpload`] follows.
-    #[cbor(n(3), with = "minicbor::bytes")]
+    #[cbor(n(2), with = "minicbor::bytes")]
     pub sha256: Option<[u8; 32]>,
     /// See [`PayloadRef::encryption`].
-    #[n(4)]
+    #[n(3)]
     pub encryption: String,
     /// A random number that the client cannot predict.
-    #[n(5)]
+    #[n(4)]
     pub nonce: u64,
 }
 
@@ -93,39 +131,30 @@ pub struct Session {
 /// Records the size and the digest of a payload that a broker has stored for a session without a digest.
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct FinishUpload {
-    /// See [`super::catalog_of`].
-    #[n(0)]
-    pub catalog: PartitionId,
     /// The topic of the session.
-    #[n(1)]
+    #[n(0)]
     pub topic: TopicId,
     /// The payload.
-    #[cbor(n(2), with = "reference")]
+    #[cbor(n(1), with = "reference")]
     pub reference: PayloadRef,
 }
 
 /// Checks that a payload was published to a topic, or dead-lettered into it, and is not deleted.
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct FindObject {
-    /// See [`super::catalog_of`].
-    #[n(0)]
-    pub catalog: PartitionId,
     /// The topic.
-    #[n(1)]
+    #[n(0)]
     pub topic: TopicId,
     /// The payload.
-    #[cbor(n(2), with = "reference")]
+    #[cbor(n(1), with = "reference")]
     pub reference: PayloadRef,
 }
 
 /// Lists up to [`crate::store::PATHS_MAX`] objects by ascending id.
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct ListObjects {
-    /// The partition of the catalog.
-    #[n(0)]
-    pub catalog: PartitionId,
     /// The last id of the previous response.
-    #[cbor(n(1), with = "minicbor::bytes")]
+    #[cbor(n(0), with = "minicbor::bytes")]
     pub after: Option<[u8; 16]>,
 }
 
@@ -133,20 +162,17 @@ pub struct ListObjects {
 /// has deleted the offset. The caller copies the object afterward, when no deletion can be in progress.
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct AdoptObject {
-    /// See [`super::catalog_of`].
-    #[n(0)]
-    pub catalog: PartitionId,
     /// The owner of the topic.
-    #[n(1)]
+    #[n(0)]
     pub tenant: TenantId,
     /// The partition that has the reference.
-    #[n(2)]
+    #[n(1)]
     pub partition: PartitionId,
     /// The offset of the reference.
-    #[n(3)]
+    #[n(2)]
     pub offset: Offset,
     /// The payload.
-    #[cbor(n(4), with = "reference")]
+    #[cbor(n(3), with = "reference")]
     pub reference: PayloadRef,
 }
 

@@ -1,177 +1,183 @@
-//! Typed operations on a retry log, each paired with its response type.
+//! The requests to the leader of a retry log. [`super::SharePartition::handle`] performs them. Offsets refer to the source partition.
 
 use alloc::vec::Vec;
 
 use minicbor::bytes::ByteVec;
+use minicbor::{Decode, Encode};
 
 use super::{
-    ConsumerFailure, FindCopies, FoundCopies, Holder, InspectedMessage, Inspection, LeasedRange,
-    Outcome, PausedKey, RedriveCandidate, SessionEnd, SessionId, Settled, Settlement, ShareAction,
-    ShareResponse, ShareStatus, Stall,
+    ConsumerFailure, FindCopies, FoundCopies, Holder, InspectedMessage, Inspection, KeyQuery,
+    Outcome, PausedKey, RedriveCandidate, SessionEnd, SessionId, Settled, Settlement, ShareStatus,
+    UnfinishedKeys, WorkerReservation, WorkerState,
 };
-use crate::ids::Offset;
-use crate::partition::operation::PartitionDescription;
+use crate::ids::{Offset, PartitionId};
 use crate::rejection::Rejection;
+use crate::request_table::{LogRules, RetrySafety, requests};
 
-/// A request to the leader of a retry log.
-pub trait ShareOperation {
-    /// The result of a successful request.
-    type Response;
-
-    /// The request envelope.
-    fn into_action(self) -> ShareAction;
-
-    /// Unwraps the response, or returns `None` if it belongs to another kind of request.
-    fn response(response: ShareResponse) -> Option<Self::Response>;
+/// What a principal must be allowed to do with the group and the topic of a retry log.
+#[derive(Clone, Copy, Debug)]
+pub enum Access {
+    /// Describe both.
+    Describe,
+    /// Describe the group and read the topic, because the response contains message keys or error texts.
+    Inspect,
+    /// Read both.
+    Consume,
+    /// Only brokers may send the request.
+    Brokers,
 }
 
-/// See [`ShareAction::Settle`].
-#[derive(Debug)]
-pub struct Settle(pub Vec<Settlement>);
+requests! {
+    /// An operation on one retry log.
+    #[derive(PartialEq, Eq)]
+    pub enum ShareAction: LogRules<Access>;
+    /// The response to a [`ShareAction`].
+    #[derive(PartialEq, Eq)]
+    #[allow(clippy::large_enum_variant, reason = "a `Response` holds it in a box")]
+    pub enum ShareResponse;
 
-/// See [`ShareAction::EndSession`].
-#[derive(Debug)]
-pub struct EndSession(pub SessionId, pub SessionEnd);
+    /// Settles or extends deliveries, and returns one result for each settlement.
+    #[n(0)]
+    Settle(#[n(0)] settlements: Vec<Settlement>) -> Vec<Result<Settled, Rejection>> {
+        access: Access::Consume,
+        retry: retry_safety(settlements),
+        needs_writable_log: true,
+    }
 
-/// See [`ShareAction::Describe`].
-#[derive(Debug)]
-pub struct DescribeShare;
+    /// Ends the leases of a Kafka share session.
+    #[n(1)]
+    EndSession(#[n(0)] session: SessionId, #[n(1)] end: SessionEnd) -> () {
+        access: Access::Consume,
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: true,
+    }
 
-/// See [`ShareAction::ListPaused`].
-#[derive(Debug)]
-pub struct ListPaused(pub Offset, pub u32);
+    /// Returns the position, the lag and the progress of redrives.
+    #[n(2)]
+    DescribeShare -> ShareStatus {
+        access: Access::Describe,
+        retry: RetrySafety::ReadOnly,
+        needs_writable_log: false,
+    }
 
-/// See [`ShareAction::Skip`] and [`ShareAction::SkipAt`].
-#[derive(Debug)]
-pub struct Skip {
-    /// The paused key, or `None` for a paused partition.
-    pub key: Option<ByteVec>,
-    /// The offset that the message must have.
-    pub offset: Option<Offset>,
-}
+    /// Lists paused keys by the offset of their failed message: from this offset, at most this many.
+    #[n(3)]
+    ListPaused(#[n(0)] from: Offset, #[n(1)] limit: u32) -> Vec<PausedKey> {
+        access: Access::Inspect,
+        retry: RetrySafety::ReadOnly,
+        needs_writable_log: false,
+    }
 
-/// See [`ShareAction::Reset`].
-#[derive(Debug)]
-pub struct ResetShare(pub Offset);
+    /// Gives up the failed or delayed message that blocks this key, or the partition if the key is `None`, and returns its offset.
+    /// If an offset is given, the message must have it.
+    #[n(4)]
+    Skip(#[n(0)] key: Option<ByteVec>, #[n(1)] offset: Option<Offset>) -> Offset {
+        access: Access::Consume,
+        // A second skip could give up the key's next message.
+        retry: RetrySafety::Never,
+        needs_writable_log: true,
+    }
 
-/// See [`ShareAction::RecheckSources`].
-#[derive(Debug)]
-pub struct RecheckSources;
+    /// Restarts delivery at an offset, which voids leases, parked messages and pauses.
+    #[n(5)]
+    ResetShare(#[n(0)] offset: Offset) -> () {
+        access: Access::Consume,
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: true,
+    }
 
-/// See [`ShareAction::FindRedriven`].
-#[derive(Debug)]
-pub struct FindRedriven(pub Vec<u64>);
+    /// Dead-letters a message for a consumer group.
+    #[n(6)]
+    DeadLetter(#[n(0)] failure: ConsumerFailure) as ConsumerFailure -> Settled {
+        access: Access::Consume,
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: true,
+    }
 
-/// See [`ShareAction::FindRedrivable`].
-#[derive(Debug)]
-pub struct FindRedrivable(pub Vec<RedriveCandidate>);
+    /// Selects the failure sequences whose dead letters were redriven.
+    #[n(7)]
+    FindRedriven(#[n(0)] sequences: Vec<u64>) -> Vec<u64> {
+        access: Access::Describe,
+        retry: RetrySafety::ReadOnly,
+        needs_writable_log: true,
+    }
 
-/// See [`ShareAction::Inspect`].
-#[derive(Debug)]
-pub struct Inspect(pub Vec<InspectedMessage>);
+    /// For each range of source offsets that the source has deleted, whether the retry log may still deliver or
+    /// dead-letter one of its messages.
+    #[n(8)]
+    FindHeld(#[n(0)] ranges: Vec<(Offset, Offset)>) -> Vec<bool> {
+        access: Access::Brokers,
+        retry: RetrySafety::ReadOnly,
+        needs_writable_log: true,
+    }
 
-macro_rules! share_operations {
-    ($($name:ty => $response:ty, |$operation:pat_param| $action:expr, $arm:pat => $value:expr;)*) => {$(
-        impl ShareOperation for $name {
-            type Response = $response;
+    /// Whether all messages below this offset are finished, including those in the partition's own sources.
+    #[n(9)]
+    IsDrained(#[n(0)] offset: Offset) -> bool {
+        access: Access::Brokers,
+        retry: RetrySafety::ReadOnly,
+        needs_writable_log: false,
+    }
 
-            fn into_action(self) -> ShareAction {
-                let $operation = self;
-                $action
-            }
+    /// Finds the keys that an added partition must hold. Returns `None` if the group has not read up to the cutover offset.
+    #[n(10)]
+    FindUnfinished(#[n(0)] query: KeyQuery) -> Option<UnfinishedKeys> {
+        access: Access::Brokers,
+        retry: RetrySafety::ReadOnly,
+        needs_writable_log: false,
+    }
 
-            fn response(response: ShareResponse) -> Option<$response> {
-                match response {
-                    $arm => Some($value),
-                    _ => None,
-                }
-            }
-        }
-    )*};
-}
+    /// Makes an added partition wait for its sources again, because one of them was reset.
+    #[n(13)]
+    RecheckSources -> () {
+        access: Access::Consume,
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: true,
+    }
 
-share_operations! {
-    Settle => Vec<Result<Settled, Rejection>>, |settle| ShareAction::Settle(settle.0),
-        ShareResponse::Settled(results) => results;
-    EndSession => (), |end| ShareAction::EndSession(end.0, end.1),
-        ShareResponse::Done => ();
-    DescribeShare => ShareStatus, |_| ShareAction::Describe,
-        ShareResponse::Status(status) => status;
-    ListPaused => Vec<PausedKey>, |list| ShareAction::ListPaused(list.0, list.1),
-        ShareResponse::Paused(keys) => keys;
-    Skip => Offset, |skip| match skip.offset {
-            Some(offset) => ShareAction::SkipAt(skip.key, offset),
-            None => ShareAction::Skip(skip.key),
-        },
-        ShareResponse::Skipped(offset) => offset;
-    ResetShare => (), |reset| ShareAction::Reset(reset.0),
-        ShareResponse::Done => ();
-    RecheckSources => (), |_| ShareAction::RecheckSources,
-        ShareResponse::Done => ();
-    FindRedriven => Vec<u64>, |find| ShareAction::FindRedriven(find.0),
-        ShareResponse::Redriven(sequences) => sequences;
-    FindRedrivable => Vec<bool>, |find| ShareAction::FindRedrivable(find.0),
-        ShareResponse::Redrivable(results) => results;
-    Inspect => Vec<Inspection>, |inspect| ShareAction::Inspect(inspect.0),
-        ShareResponse::Inspected(results) => results;
-    FindCopies => FoundCopies, |query| ShareAction::FindCopies(query),
-        ShareResponse::Copies(found) => found;
-    ConsumerFailure => Result<Settled, Rejection>, |failure| ShareAction::DeadLetter(failure),
-        ShareResponse::Settled(results) => *results.first()?;
-}
+    /// Leases nothing to a worker, because another retry log of the group has a suspect for it. `None` cancels that log's
+    /// reservation. Also returns an id that stays the same unless this log may have leased to the worker.
+    #[n(16)]
+    Reserve(#[n(0)] claimant: PartitionId, #[n(1)] reservation: Option<WorkerReservation>) -> (WorkerState, u64) {
+        access: Access::Brokers,
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: false,
+    }
 
-impl ShareAction {
-    /// Whether the action can be resent after an unknown outcome. A second skip could give up the key's
-    /// next message, and a second release by a session could apply to the message's next delivery.
-    pub fn is_idempotent(&self) -> bool {
-        match self {
-            Self::Skip(_) | Self::SkipAt(..) => false,
-            Self::Settle(settlements) => settlements.iter().all(|settlement| {
-                matches!(settlement.holder, Holder::Receipt(_))
-                    || matches!(settlement.outcome, Outcome::Ack | Outcome::Extend(_))
-            }),
-            _ => true,
-        }
+    /// For each message, whether a redrive would now make it available again.
+    #[n(24)]
+    FindRedrivable(#[n(0)] candidates: Vec<RedriveCandidate>) -> Vec<bool> {
+        access: Access::Describe,
+        retry: RetrySafety::ReadOnly,
+        needs_writable_log: true,
+    }
+
+    /// Returns the state of each message.
+    #[n(40)]
+    Inspect(#[n(0)] messages: Vec<InspectedMessage>) -> Vec<Inspection> {
+        access: Access::Inspect,
+        retry: RetrySafety::ReadOnly,
+        needs_writable_log: false,
+    }
+
+    /// Finds the copies of messages that the source may have removed.
+    #[n(41)]
+    FindCopies(#[n(0)] query: FindCopies) as FindCopies -> FoundCopies {
+        access: Access::Inspect,
+        retry: RetrySafety::ReadOnly,
+        needs_writable_log: false,
     }
 }
 
-impl ShareStatus {
-    /// The number of unfinished messages, including parked ones, given the state of the source partition.
-    pub fn lag(&self, source: &PartitionDescription) -> u64 {
-        let next = self.read_offset.max(source.log_start_offset);
-        self.unfinished
-            .saturating_add(source.high_watermark.get().saturating_sub(next.get()))
-    }
-}
-
-impl LeasedRange {
-    /// Finds the range that contains `offset` among ascending ranges.
-    pub fn find(ranges: &[Self], offset: Offset) -> Option<&Self> {
-        let range = ranges[..ranges.partition_point(|range| range.first <= offset)].last()?;
-        (offset.get().checked_sub(range.first.get())? < u64::from(range.count)).then_some(range)
-    }
-}
-
-impl Stall {
-    /// Every reason.
-    pub const ALL: [Self; 6] = [
-        Self::FailedMessage,
-        Self::StateLimit,
-        Self::DeadLetterRate,
-        Self::DeadLetterTopic,
-        Self::Unreadable,
-        Self::Draining,
-    ];
-
-    /// The name in the HTTP API and in metrics.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::FailedMessage => "failed_message",
-            Self::StateLimit => "state_limit",
-            Self::DeadLetterRate => "dead_letter_rate",
-            Self::DeadLetterTopic => "dead_letter_topic",
-            Self::Unreadable => "unreadable",
-            Self::Draining => "draining",
-        }
+/// A session names no lease, so its second release of a message could apply to that message's next delivery.
+fn retry_safety(settlements: &[Settlement]) -> RetrySafety {
+    let is_idempotent = |settlement: &Settlement| {
+        matches!(settlement.holder, Holder::Receipt(_))
+            || matches!(settlement.outcome, Outcome::Ack | Outcome::Extend(_))
+    };
+    if settlements.iter().all(is_idempotent) {
+        RetrySafety::Idempotent
+    } else {
+        RetrySafety::Never
     }
 }

@@ -1,4 +1,4 @@
-//! Requests to the leader of a retry log, and their responses. Offsets refer to the source partition.
+//! The arguments and the results of requests to the leader of a retry log. Offsets refer to the source partition.
 
 use alloc::collections::BTreeMap;
 use alloc::string::String;
@@ -8,10 +8,11 @@ use bytes::Bytes;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
-use super::{FindCopies, FoundCopies, InspectedMessage, Inspection, RedriveId};
+use super::RedriveId;
 use crate::encoding::byte_strings;
 use crate::ids::{Offset, PartitionId, PartitionIndex};
 use crate::metadata::share::ErrorClass;
+use crate::partition::operation::PartitionDescription;
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
 
@@ -160,64 +161,6 @@ pub struct LeasedRange {
     pub first_seen_ms: u64,
 }
 
-/// An operation on one retry log.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-pub enum ShareAction {
-    /// Settles or extends deliveries.
-    #[n(0)]
-    Settle(#[n(0)] Vec<Settlement>),
-    /// Ends the leases of a Kafka share session.
-    #[n(1)]
-    EndSession(#[n(0)] SessionId, #[n(1)] SessionEnd),
-    /// Returns the position, the lag and the progress of redrives.
-    #[n(2)]
-    Describe,
-    /// Lists paused keys by the offset of their failed message: from this offset, at most this many.
-    #[n(3)]
-    ListPaused(#[n(0)] Offset, #[n(1)] u32),
-    /// Gives up the failed or delayed message that blocks this key, or the partition if it is `None`.
-    #[n(4)]
-    Skip(#[n(0)] Option<ByteVec>),
-    /// Like `Skip`, but only if the message has this offset.
-    #[n(31)]
-    SkipAt(#[n(0)] Option<ByteVec>, #[n(1)] Offset),
-    /// Restarts delivery at an offset, which voids leases, parked messages and pauses.
-    #[n(5)]
-    Reset(#[n(0)] Offset),
-    /// Dead-letters a message for a consumer group.
-    #[n(6)]
-    DeadLetter(#[n(0)] ConsumerFailure),
-    /// Selects the failure sequences whose dead letters were redriven.
-    #[n(7)]
-    FindRedriven(#[n(0)] Vec<u64>),
-    /// For each range of source offsets that the source has deleted, whether the retry log may still deliver or
-    /// dead-letter one of its messages. Only for brokers.
-    #[n(8)]
-    FindHeld(#[n(0)] Vec<(Offset, Offset)>),
-    /// Whether all messages below this offset are finished, including those in the partition's own sources. Only for brokers.
-    #[n(9)]
-    IsDrained(#[n(0)] Offset),
-    /// Finds the keys that an added partition must hold. Only for brokers.
-    #[n(10)]
-    FindUnfinished(#[n(0)] KeyQuery),
-    /// Makes an added partition wait for its sources again, because one of them was reset.
-    #[n(13)]
-    RecheckSources,
-    /// Leases nothing to a worker, because another retry log of the group has a suspect for it. `None`
-    /// cancels that log's reservation. Only for brokers.
-    #[n(16)]
-    Reserve(#[n(0)] PartitionId, #[n(1)] Option<WorkerReservation>),
-    /// For each message, whether a redrive would now make it available again.
-    #[n(24)]
-    FindRedrivable(#[n(0)] Vec<RedriveCandidate>),
-    /// Returns the state of each message.
-    #[n(40)]
-    Inspect(#[n(0)] Vec<InspectedMessage>),
-    /// Finds the copies of messages that the source may have removed.
-    #[n(41)]
-    FindCopies(#[n(0)] FindCopies),
-}
-
 /// The message of a dead letter that has not been redriven.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct RedriveCandidate {
@@ -352,51 +295,6 @@ pub struct ConsumerFailure {
     pub committed: Offset,
 }
 
-/// The response to a [`ShareAction`].
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
-#[expect(clippy::large_enum_variant, reason = "a `Response` holds it in a box")]
-pub enum ShareResponse {
-    /// Response to `Settle`, with one result per settlement, and to `DeadLetter`.
-    #[n(0)]
-    Settled(#[n(0)] Vec<Result<Settled, Rejection>>),
-    /// Response to `EndSession`, `Reset` and `RecheckSources`.
-    #[n(1)]
-    Done,
-    /// Response to `Describe`.
-    #[n(2)]
-    Status(#[n(0)] ShareStatus),
-    /// Response to `ListPaused`.
-    #[n(3)]
-    Paused(#[n(0)] Vec<PausedKey>),
-    /// Response to `Skip`: the offset of the skipped message.
-    #[n(4)]
-    Skipped(#[n(0)] Offset),
-    /// Response to `FindRedriven`.
-    #[n(5)]
-    Redriven(#[n(0)] Vec<u64>),
-    /// Response to [`ShareAction::FindHeld`].
-    #[n(6)]
-    Held(#[n(0)] Vec<bool>),
-    /// Response to [`ShareAction::IsDrained`].
-    #[n(7)]
-    Drained(#[n(0)] bool),
-    /// Response to [`ShareAction::FindUnfinished`]. `None` if the group has not read up to the cutover offset.
-    #[n(8)]
-    Unfinished(#[n(0)] Option<UnfinishedKeys>),
-    /// Response to [`ShareAction::Reserve`], with an id that stays the same unless the log may have leased to the worker.
-    #[n(16)]
-    Reserved(#[n(0)] WorkerState, #[n(1)] u64),
-    /// Response to [`ShareAction::FindRedrivable`].
-    #[n(24)]
-    Redrivable(#[n(0)] Vec<bool>),
-    /// Response to [`ShareAction::Inspect`].
-    #[n(40)]
-    Inspected(#[n(0)] Vec<Inspection>),
-    /// Response to [`ShareAction::FindCopies`].
-    #[n(41)]
-    Copies(#[n(0)] FoundCopies),
-}
-
 /// The effect of a successful settlement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Settled {
@@ -466,7 +364,7 @@ pub struct ShareStatus {
     /// With [`Stall::Draining`], the source and the cutover offset that the partition waits for.
     #[n(16)]
     pub waits_for: Option<SourcePosition>,
-    /// A lower bound of the unfinished messages of `paused_keys`. Only [`ShareAction::Describe`] counts them.
+    /// A lower bound of the unfinished messages of `paused_keys`. Only [`super::DescribeShare`] counts them.
     #[n(17)]
     pub paused_messages: u64,
 }
@@ -621,4 +519,45 @@ pub struct PausedKey {
     /// delivered, and the fields that describe its failure are unused.
     #[n(8)]
     pub waits_for: Option<SourcePosition>,
+}
+
+impl ShareStatus {
+    /// The number of unfinished messages, including parked ones, given the state of the source partition.
+    pub fn lag(&self, source: &PartitionDescription) -> u64 {
+        let next = self.read_offset.max(source.log_start_offset);
+        self.unfinished
+            .saturating_add(source.high_watermark.get().saturating_sub(next.get()))
+    }
+}
+
+impl LeasedRange {
+    /// Finds the range that contains `offset` among ascending ranges.
+    pub fn find(ranges: &[Self], offset: Offset) -> Option<&Self> {
+        let range = ranges[..ranges.partition_point(|range| range.first <= offset)].last()?;
+        (offset.get().checked_sub(range.first.get())? < u64::from(range.count)).then_some(range)
+    }
+}
+
+impl Stall {
+    /// Every reason.
+    pub const ALL: [Self; 6] = [
+        Self::FailedMessage,
+        Self::StateLimit,
+        Self::DeadLetterRate,
+        Self::DeadLetterTopic,
+        Self::Unreadable,
+        Self::Draining,
+    ];
+
+    /// The name in the HTTP API and in metrics.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::FailedMessage => "failed_message",
+            Self::StateLimit => "state_limit",
+            Self::DeadLetterRate => "dead_letter_rate",
+            Self::DeadLetterTopic => "dead_letter_topic",
+            Self::Unreadable => "unreadable",
+            Self::Draining => "draining",
+        }
+    }
 }

@@ -155,7 +155,7 @@ impl Coordinator {
                 id: list.after.clone().unwrap_or_default(),
             }))),
             _ if !is_valid_id(&key.id) => Err(Rejection::InvalidRequest),
-            TransactionAction::Describe => self.describe(key),
+            TransactionAction::DescribeTransaction => self.describe(key),
             TransactionAction::Init(init) => self.init(key, init, cx),
             TransactionAction::Add(add) => self.add(key, add, cx),
             TransactionAction::Verify(producer, participant) => {
@@ -175,7 +175,7 @@ impl Coordinator {
         // A deposed coordinator must not report a fatal error. Nor may it confirm a transaction to a group, which does not
         // remember markers as a partition does.
         let needs_confirmation = match (&action, &result) {
-            (TransactionAction::Describe | TransactionAction::List(_), _) => false,
+            (TransactionAction::DescribeTransaction | TransactionAction::List(_), _) => false,
             (_, Err(error)) => !error.is_retriable() && holds(Rule::FatalErrorConfirmed),
             (TransactionAction::Verify(_, participant), _) => participant.group.is_some(),
             (TransactionAction::Add(add), _) => add
@@ -211,7 +211,7 @@ impl Coordinator {
                         return Err(Rejection::ProducerFenced);
                     }
                     Empty if is_previous => {
-                        return Ok(Some(TransactionResponse::Producer(old.producer)));
+                        return Ok(Some(TransactionResponse::Init(old.producer)));
                     }
                     Prepare(_) => return Ok(None),
                     Ongoing => {
@@ -244,7 +244,7 @@ impl Coordinator {
             initializer: init.unused_id,
         };
         self.write(key, Some(transaction));
-        Ok(Some(TransactionResponse::Producer(producer)))
+        Ok(Some(TransactionResponse::Init(producer)))
     }
 
     /// Looks up the id of a producer that is not fenced.
@@ -317,20 +317,20 @@ impl Coordinator {
                 .insert(key.clone(), cx.now.monotonic.plus_ms(old.timeout_ms.into()));
             self.write(key, Some(transaction));
         }
-        Ok(Some(TransactionResponse::Added(serial)))
+        Ok(Some(TransactionResponse::Add(serial)))
     }
 
     fn verify(&self, key: &Key, producer: Producer, participant: &Participant) -> Handled {
         let transaction = self.current(key, producer)?;
         if transaction.state == Ongoing && transaction.participants.contains(participant) {
-            Ok(Some(TransactionResponse::Added(transaction.serial)))
+            Ok(Some(TransactionResponse::Verify(transaction.serial)))
         } else {
             Err(Rejection::InvalidTxnState)
         }
     }
 
     fn end(&mut self, key: &Key, end: &EndTransaction, cx: &mut StateContext) -> Handled {
-        let respond = |producer| Ok(Some(TransactionResponse::Producer(producer)));
+        let respond = |producer| Ok(Some(TransactionResponse::End(producer)));
         let is_v2 = end.protocol == Protocol::V2;
         // The response to an earlier request was lost, or the transaction has timed out.
         if let Some(old) = self
@@ -480,9 +480,7 @@ impl Coordinator {
         description
             .participants
             .extend(transaction.participants.iter().cloned());
-        Ok(Some(TransactionResponse::Described(Vec::from([
-            description,
-        ]))))
+        Ok(Some(TransactionResponse::DescribeTransaction(description)))
     }
 
     fn list(&self, after: &Key) -> TransactionResponse {
@@ -490,7 +488,7 @@ impl Coordinator {
             .journal
             .after(Some(after))
             .take_while(|(key, _)| key.tenant == after.tenant);
-        TransactionResponse::Described(
+        TransactionResponse::List(
             own.take(LISTED_MAX)
                 .map(|(key, transaction)| description(key, transaction))
                 .collect(),

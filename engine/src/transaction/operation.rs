@@ -7,6 +7,8 @@ use minicbor::{Decode, Encode};
 
 use crate::ids::{PartitionId, Producer, ProducerId, TenantId, TransactionSerial};
 use crate::producer::{Marker, Outcome, Protocol};
+use crate::request_table::{LogRules, RetrySafety, requests};
+use crate::tenant::TransactionAccess;
 
 /// A log that a transaction writes to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -33,27 +35,72 @@ pub struct TransactionRequest {
     pub action: TransactionAction,
 }
 
-/// The operation of a [`TransactionRequest`].
-#[derive(Clone, Debug, Encode, Decode)]
-pub enum TransactionAction {
-    /// See [`InitProducer`].
+/// What a principal must be allowed to do for a request to a transaction coordinator of its own tenant.
+#[derive(Clone, Copy, Debug)]
+pub enum Access<'a> {
+    /// Access the transactional id.
+    Id(TransactionAccess),
+    /// Write to the transactional id and to these partitions, and read these groups.
+    Participants(&'a [Participant]),
+    /// Nothing, because the service filters the response.
+    Listing,
+    /// Only brokers may send the request.
+    Brokers,
+}
+
+requests! {
+    /// The operation of a [`TransactionRequest`].
+    pub enum TransactionAction: LogRules<Access<'_>>;
+    /// The response to a [`TransactionRequest`].
+    pub enum TransactionResponse;
+
+    /// See [`InitProducer`]. Returns the producer's identity from now on.
     #[n(0)]
-    Init(#[n(0)] InitProducer),
-    /// See [`AddParticipants`].
+    Init(#[n(0)] init: InitProducer) as InitProducer -> Producer {
+        access: Access::Id(TransactionAccess::Write),
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: true,
+    }
+
+    /// See [`AddParticipants`]. Returns the open transaction.
     #[n(1)]
-    Add(#[n(0)] AddParticipants),
-    /// Checks that the open transaction of the producer has the participant. Only for brokers.
+    Add(#[n(0)] add: AddParticipants) as AddParticipants -> TransactionSerial {
+        access: Access::Participants(&add.participants),
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: true,
+    }
+
+    /// Returns the open transaction of the producer, provided that it has the participant.
     #[n(2)]
-    Verify(#[n(0)] Producer, #[n(1)] Participant),
+    Verify(#[n(0)] producer: Producer, #[n(1)] participant: Participant) -> TransactionSerial {
+        access: Access::Brokers,
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: true,
+    }
+
     /// See [`EndTransaction`].
     #[n(3)]
-    End(#[n(0)] EndTransaction),
-    /// See [`DescribeTransaction`].
+    End(#[n(0)] end: EndTransaction) as EndTransaction -> Producer {
+        access: Access::Id(TransactionAccess::Write),
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: true,
+    }
+
+    /// Describes a transactional id (KIP-664).
     #[n(4)]
-    Describe,
+    DescribeTransaction -> TransactionDescription {
+        access: Access::Id(TransactionAccess::Describe),
+        retry: RetrySafety::ReadOnly,
+        needs_writable_log: false,
+    }
+
     /// See [`ListTransactions`].
     #[n(5)]
-    List(#[n(0)] ListTransactions),
+    List(#[n(0)] list: ListTransactions) as ListTransactions -> Vec<TransactionDescription> {
+        access: Access::Listing,
+        retry: RetrySafety::ReadOnly,
+        needs_writable_log: false,
+    }
 }
 
 /// Issues the next epoch of a transactional id, which fences the earlier ones and aborts their transaction.
@@ -101,10 +148,6 @@ pub struct EndTransaction {
     #[n(3)]
     pub unused_id: Option<ProducerId>,
 }
-
-/// Describes a transactional id (KIP-664).
-#[derive(Clone, Debug)]
-pub struct DescribeTransaction;
 
 /// Lists up to [`super::LISTED_MAX`] transactional ids of the tenant in one coordinator, in order and without
 /// their participants.
@@ -169,66 +212,7 @@ pub struct TransactionDescription {
     pub participants: Vec<Participant>,
 }
 
-/// The response to a [`TransactionRequest`] or a marker.
-#[derive(Clone, Debug, Encode, Decode)]
-pub enum TransactionResponse {
-    /// The producer's identity from now on.
-    #[n(0)]
-    Producer(#[n(0)] Producer),
-    /// The open transaction, which has the requested participants.
-    #[n(1)]
-    Added(#[n(0)] TransactionSerial),
-    /// The requested transactional ids.
-    #[n(2)]
-    Described(#[n(0)] Vec<TransactionDescription>),
-}
-
-/// An operation of a transaction coordinator.
-pub trait TransactionOperation {
-    /// The result of a successful request.
-    type Response;
-
-    /// The request envelope.
-    fn into_action(self) -> TransactionAction;
-
-    /// Unwraps the response, or returns `None` if it belongs to another kind of request.
-    fn response(response: TransactionResponse) -> Option<Self::Response>;
-}
-
-macro_rules! transaction_operations {
-    ($($name:ty => $response:ty, |$operation:pat_param| $action:expr, $arm:pat => $value:expr;)*) => {$(
-        impl TransactionOperation for $name {
-            type Response = $response;
-
-            fn into_action(self) -> TransactionAction {
-                let $operation = self;
-                $action
-            }
-
-            fn response(response: TransactionResponse) -> Option<$response> {
-                match response {
-                    $arm => $value,
-                    _ => None,
-                }
-            }
-        }
-    )*};
-}
-
-transaction_operations! {
-    InitProducer => Producer, |init| TransactionAction::Init(init),
-        TransactionResponse::Producer(producer) => Some(producer);
-    AddParticipants => (), |add| TransactionAction::Add(add),
-        TransactionResponse::Added(_) => Some(());
-    EndTransaction => Producer, |end| TransactionAction::End(end),
-        TransactionResponse::Producer(producer) => Some(producer);
-    DescribeTransaction => TransactionDescription, |_| TransactionAction::Describe,
-        TransactionResponse::Described(mut ids) => ids.pop();
-    ListTransactions => Vec<TransactionDescription>, |list| TransactionAction::List(list),
-        TransactionResponse::Described(ids) => Some(ids);
-}
-
-/// A [`TransactionOperation`] with its address.
+/// An operation of a [`TransactionAction`] with its address.
 #[derive(Clone, Debug)]
 pub struct ToCoordinator<T> {
     /// The partition from [`super::coordinator_of`].

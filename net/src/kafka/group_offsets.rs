@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::catalog::{Catalog, TopicRef, resolve_partition};
 use corelog_engine::ids::{GroupOffset, LeaderEpoch, PartitionId, TopicId};
-use corelog_engine::operation::PartitionResults;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Commit, CommittedOffset, MemberFence, OffsetToCommit};
+use corelog_engine::request::{
+    Commit, CommittedOffset, MemberFence, OffsetToCommit, PartitionResults,
+};
 use corelog_engine::tenant::TopicAccess;
 use corelog_wire::{
     ErrorCode, OffsetCommitRequest, OffsetCommitResponse, OffsetCommitResponsePartition,

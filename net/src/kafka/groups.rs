@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use corelog_engine::ids::Generation;
-use corelog_engine::operation::{JoinOutcome, Synced};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    GroupDescription, GroupListing, GroupState, Join, LeavingMember, MemberFence, Sync,
+    GroupDescription, GroupListing, GroupState, Join, JoinOutcome, LeavingMember, MemberFence,
+    Sync, Synced,
 };
 use corelog_wire::{
     DescribedGroup, DescribedGroupMember, ErrorCode, JoinGroupRequest, JoinGroupResponse,

@@ -9,9 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use corelog_engine::catalog::{Catalog, resolve_partition};
 use corelog_engine::ids::PartitionId;
 use corelog_engine::metadata::GroupType;
-use corelog_engine::operation::{DeleteOffsets, PartitionResults};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{GroupDescription, GroupState};
+use corelog_engine::request::{DeleteOffsets, GroupDescription, GroupState, PartitionResults};
 use corelog_engine::tenant::TopicAccess;
 use corelog_wire::consumer_protocol::subscription_topics;
 use corelog_wire::{
@@ -85,10 +84,8 @@ impl OffsetDeletePlan {
             }
         };
         let entries = self.topics.iter().flat_map(|(_, entries)| entries);
-        Ok(DeleteOffsets {
-            generation,
-            partitions: entries.filter_map(|(_, resolved)| resolved.ok()).collect(),
-        })
+        let partitions = entries.filter_map(|(_, resolved)| resolved.ok());
+        Ok(DeleteOffsets(partitions.collect(), generation))
     }
 
     /// Builds the response from the coordinator's result.

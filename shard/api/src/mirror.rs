@@ -8,6 +8,7 @@ use corelog_engine::encoding;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::Topic;
 use corelog_engine::metadata::placement::KeyPlacement;
+use corelog_engine::operation::ToLeader;
 use corelog_engine::partition::mirror::MirrorPosition;
 use corelog_engine::partition::query::DescribeMirror;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
@@ -48,10 +49,13 @@ pub(crate) async fn describe(
     }
     let queries = response.topics.iter().flat_map(|topic| {
         (0..topic.partitions.len() as u32).map(|index| {
-            Ok(DescribeMirror(PartitionId {
-                topic: TopicId(topic.topic_id.0),
-                partition: PartitionIndex(index),
-            }))
+            Ok(ToLeader(
+                PartitionId {
+                    topic: TopicId(topic.topic_id.0),
+                    partition: PartitionIndex(index),
+                },
+                DescribeMirror,
+            ))
         })
     });
     let mut positions = service.partitions().call_each(queries).await.into_iter();

@@ -73,6 +73,7 @@ pub const API_RESTRICTIONS: &[ApiRestriction] = &[
             "forwarder",
             "ToCore",
             "GroupAction",
+            "ListAfter",
             "GroupResponse",
             "RequestResult",
             ".step(",

@@ -12,8 +12,8 @@ use corelog_engine::ids::{
 };
 use corelog_engine::metadata::{Config, GroupType, Image};
 use corelog_engine::request::{
-    Commit, GroupAction, GroupRequest, GroupResponse, Join, MemberFence, OffsetToCommit, RequestId,
-    Sync,
+    Commit, GroupAction, GroupRequest, GroupResponse, Join, JoinOutcome, MemberFence,
+    OffsetToCommit, RequestId, Sync,
 };
 use corelog_engine::state_log::{Part, Progress};
 use corelog_engine::tenant::{DEFAULT_TENANT, Principal};
@@ -274,7 +274,7 @@ fn join(harness: &mut Harness, group: &str) -> Option<MemberFence> {
         client_host: "host".to_owned(),
     };
     match harness.request(group, GroupAction::Join(join))? {
-        GroupResponse::Joined(joined) => Some(MemberFence {
+        GroupResponse::Join(JoinOutcome::Joined(joined)) => Some(MemberFence {
             generation: joined.generation,
             member_id: "a".to_owned(),
             instance_id: Some("i".to_owned()),
@@ -355,7 +355,7 @@ fn heartbeats(harness: &mut Harness, groups: &[&str]) {
                     .is_some(),
             );
         }
-        harness.request(group, GroupAction::Describe);
+        harness.request(group, GroupAction::DescribeGroup);
     }
 }
 
@@ -375,7 +375,7 @@ fn samples() -> Vec<Vec<u8>> {
     join(&mut harness, "consumers");
     commit(&mut harness, "alone", None, 5);
     commit(&mut harness, "deleted", None, 5);
-    harness.request("deleted", GroupAction::Delete);
+    harness.request("deleted", GroupAction::DeleteGroup);
     let before_snapshot = encode_records(&harness.log);
     let mut effects = Vec::new();
     harness

@@ -264,17 +264,8 @@ impl Shares {
         partitions: &mut Partitions,
         cx: &mut CoreContext,
     ) -> Result<(), Rejection> {
-        let is_read = matches!(
-            action,
-            ShareAction::Describe
-                | ShareAction::ListPaused(..)
-                | ShareAction::Inspect(_)
-                | ShareAction::FindCopies(_)
-                | ShareAction::Reserve(..)
-                | ShareAction::IsDrained(_)
-                | ShareAction::FindUnfinished(_)
-        );
-        let admitted = self.logs.host.admit(log, !is_read, partitions, cx.env);
+        let writes = action.rules().needs_writable_log;
+        let admitted = self.logs.host.admit(log, writes, partitions, cx.env);
         match (admitted, self.logs.get_mut(log)) {
             (Ok(()), Some(state)) => state.handle(id, action, cx),
             (Err(Rejection::CoordinatorLoading), Some(state)) => state.defer(id, action, cx.now)?,

@@ -257,7 +257,10 @@ impl RetryLog {
         let failed = Nacks::failed_offsets(&action);
         let response = self.run(cx.env, |partition, cx| partition.handle(action, cx));
         let response = response.unwrap_or(Err(Rejection::UnknownTopicOrPartition));
-        if let Ok(ShareResponse::Settled(results)) = &response {
+        if let Ok(ShareResponse::DeadLetter(Settled::Duplicate)) = &response {
+            cx.counters.duplicate_settlements += 1;
+        }
+        if let Ok(ShareResponse::Settle(results)) = &response {
             for result in results {
                 match result {
                     Ok(Settled::Applied | Settled::Pending) => {}
@@ -270,7 +273,7 @@ impl RetryLog {
             return cx.reply(id, response.map(Self::envelope));
         }
         match (response, failed) {
-            (Ok(ShareResponse::Settled(results)), Some(failed)) => {
+            (Ok(ShareResponse::Settle(results)), Some(failed)) => {
                 self.nacks.hold(id, results, failed, cx.now);
             }
             (response, _) => self.respond(id, response),
@@ -291,7 +294,7 @@ impl RetryLog {
                     _ => {}
                 }
             }
-            self.respond(response.id, Ok(ShareResponse::Settled(response.results)));
+            self.respond(response.id, Ok(ShareResponse::Settle(response.results)));
         }
     }
 

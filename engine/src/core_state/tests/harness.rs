@@ -679,14 +679,14 @@ impl Broker {
             is_reset: false,
         };
         match self.group(coordinator, GroupAction::Commit(commit))? {
-            GroupResponse::Committed(results) => results[0].1,
+            GroupResponse::Commit(results) => results[0].1,
             other => panic!("{other:?}"),
         }
     }
 
     /// Removes the group.
     pub fn delete_group(&mut self, coordinator: u32) -> Result<(), Rejection> {
-        self.group(coordinator, GroupAction::Delete).map(drop)
+        self.group(coordinator, GroupAction::DeleteGroup).map(drop)
     }
 
     /// The topics for which the group has committed offsets.
@@ -697,7 +697,7 @@ impl Broker {
             requires_stable: false,
         };
         match self.group(coordinator, GroupAction::FetchOffsets(query))? {
-            GroupResponse::Offsets(offsets) => {
+            GroupResponse::FetchOffsets(offsets) => {
                 let topic = |offset: CommittedOffset| offset.partition.topic;
                 Ok(offsets.into_iter().map(topic).collect())
             }

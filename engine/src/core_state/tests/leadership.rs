@@ -442,7 +442,7 @@ fn group_coordinator_moves_with_partition_leadership() {
     };
     let next = (2..=3).find(is_leader).unwrap();
     match group(&mut cluster, next, fetch_offsets()).unwrap() {
-        GroupResponse::Offsets(offsets) => assert_eq!(offsets[0].offset, Offset(7).into()),
+        GroupResponse::FetchOffsets(offsets) => assert_eq!(offsets[0].offset, Offset(7).into()),
         other => panic!("{other:?}"),
     }
     // After another election, exactly one broker is the coordinator.
@@ -481,7 +481,7 @@ fn coordinator_of_an_uninitialized_log_keeps_waiting_when_a_replica_is_added() {
     cluster.drops_initializations = false;
     cluster.advance_ms(5_000);
     match group(&mut cluster, 1, fetch_offsets()).unwrap() {
-        GroupResponse::Offsets(offsets) => assert_eq!(offsets[0].offset, Offset(7).into()),
+        GroupResponse::FetchOffsets(offsets) => assert_eq!(offsets[0].offset, Offset(7).into()),
         other => panic!("{other:?}"),
     }
 }

@@ -11,7 +11,7 @@ use crate::batch_validation::{BatchValidator, Progress, PublishRules, VerifiedBa
 use crate::ids::{Offset, PartitionId, ProducerId, TenantId, TopicId};
 use crate::metadata::{ClusterConfigChange, MetadataRecord};
 use crate::objects::{AdoptObject, OpenUpload, PayloadRef, catalog_for, catalog_of, payload_path};
-use crate::operation::PartitionOperation;
+use crate::operation::{PartitionOperation, ToLeader};
 use crate::rejection::Rejection;
 use crate::request::{Publish, Request, Response};
 use crate::transaction::{InitProducer, Protocol, ToCoordinator, TransactionRef, coordinator_of};
@@ -33,16 +33,20 @@ fn broker() -> Broker {
 }
 
 fn open(broker: &mut Broker, nonce: u64) -> PayloadRef {
+    let catalog = catalog_for(broker.core.image(), nonce).unwrap();
     let open = OpenUpload {
-        catalog: catalog_for(broker.core.image(), nonce).unwrap(),
         topic: ORDERS,
         size: 3,
         sha256: Some([7; 32]),
         encryption: "AES256".into(),
         nonce,
     };
-    let response = broker.call(open.into_request().1).unwrap();
-    OpenUpload::response(response).unwrap().reference
+    let response = broker
+        .call(ToLeader(catalog, open).into_request().1)
+        .unwrap();
+    ToLeader::<OpenUpload>::response(response)
+        .unwrap()
+        .reference
 }
 
 fn put(broker: &mut Broker, reference: &PayloadRef) -> String {
@@ -256,11 +260,12 @@ fn payloads_stay_readable_after_a_loss_of_the_catalog() {
     broker.advance_ms(5 * GRACE_MS);
     assert!(broker.objects.contains_key(&path));
     let find = crate::objects::FindObject {
-        catalog,
         topic: ORDERS,
         reference: upload,
     };
-    broker.call(find.into_request().1).unwrap();
+    broker
+        .call(ToLeader(catalog, find).into_request().1)
+        .unwrap();
 }
 
 #[test]
@@ -425,14 +430,14 @@ const RESTORED: TopicId = TopicId([9; 16]);
 /// Pins the default payload for [`RESTORED`], and returns its partition of the catalog.
 fn adopt(broker: &mut Broker) -> Result<PartitionId, Rejection> {
     let reference = PayloadRef::default();
+    let catalog = catalog_of(broker.core.image(), reference.id).unwrap();
     let adopt = AdoptObject {
-        catalog: catalog_of(broker.core.image(), reference.id).unwrap(),
         tenant: TenantId::ZERO,
         partition: partition(RESTORED, 0),
         offset: Offset::ZERO,
         reference,
     };
-    let (catalog, request) = adopt.into_request();
+    let (catalog, request) = ToLeader(catalog, adopt).into_request();
     broker.call(request).map(|_| catalog)
 }
 

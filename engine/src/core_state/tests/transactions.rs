@@ -14,7 +14,7 @@ use crate::ids::{
     Offset, PartitionId, Producer, ProducerEpoch, ProducerId, TenantId, TransactionSerial,
 };
 use crate::metadata::{Isolation, MetadataRecord, OffsetQuery, RemoteChange};
-use crate::operation::PartitionOperation;
+use crate::operation::{Operation, PartitionOperation};
 use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchPartition, FindOffset, Publish, Request, Response};
 use crate::time::Monotonic;
@@ -32,7 +32,7 @@ fn broker() -> Broker {
     broker
 }
 
-fn request<T: TransactionOperation>(broker: &Broker, operation: T) -> Request {
+fn request<T: Operation<Action = TransactionAction>>(broker: &Broker, operation: T) -> Request {
     let tenant = TenantId::ZERO;
     let id = ID.into();
     let coordinator = coordinator_of(broker.core.image(), tenant, ID).unwrap();
@@ -46,7 +46,7 @@ fn request<T: TransactionOperation>(broker: &Broker, operation: T) -> Request {
     .1
 }
 
-fn call<T: TransactionOperation>(
+fn call<T: Operation<Action = TransactionAction>>(
     broker: &mut Broker,
     operation: T,
 ) -> Result<T::Response, Rejection> {
@@ -88,6 +88,7 @@ fn add(broker: &mut Broker, producer: Producer) -> Result<(), Rejection> {
             participants,
         },
     )
+    .map(drop)
 }
 
 fn publish(
@@ -225,7 +226,7 @@ fn follower_serves_only_transactions_with_a_committed_marker() {
         let serial = TransactionSerial(index + 1);
         let request = cluster.send(1, publish(orders(), PRODUCER, index as i32, V1));
         let (_, id) = cluster.calls.pop().unwrap();
-        let result = Ok(Response::Transaction(TransactionResponse::Added(serial)));
+        let result = Ok(Response::Transaction(TransactionResponse::Add(serial)));
         cluster.step(1, Event::Response { id, result });
         cluster.run();
         cluster.published(1, request).unwrap().unwrap();

@@ -14,7 +14,9 @@ use super::member::{PendingJoin, Profile, Protocol};
 use super::subscription::Scope;
 use super::{IncrementalGroup, Partitions};
 use crate::group::pending::Context;
-use crate::group::request::{GroupResponse, Join, Joined, LeavingMember, MemberFence};
+use crate::group::request::{
+    GroupResponse, Join, JoinOutcome, Joined, LeavingMember, MemberFence, Synced,
+};
 use crate::group::state;
 use crate::ids::RequestId;
 use crate::metadata::GroupType;
@@ -156,8 +158,12 @@ impl IncrementalGroup {
             members: Vec::new(),
             skip_assignment: false,
         };
-        self.writes
-            .respond(member.revision, join.id, GroupResponse::Joined(joined), ctx);
+        self.writes.respond(
+            member.revision,
+            join.id,
+            GroupResponse::Join(JoinOutcome::Joined(joined)),
+            ctx,
+        );
         self.renew_session(id, now);
     }
 
@@ -203,7 +209,7 @@ impl IncrementalGroup {
             self.member_mut(&fence.member_id).is_notified = true;
             return Err(Rejection::RebalanceInProgress);
         }
-        ctx.reply(id, Ok(GroupResponse::Heartbeat));
+        ctx.reply(id, Ok(GroupResponse::Heartbeat(())));
         Ok(())
     }
 
@@ -225,11 +231,11 @@ impl IncrementalGroup {
         } else {
             return Err(Rejection::RebalanceInProgress);
         };
-        let synced = GroupResponse::Synced {
+        let synced = GroupResponse::Sync(Synced {
             assignment: encode_assignment(&self.assignment(member, partitions)),
             protocol_type: PROTOCOL_TYPE.into(),
             protocol: member.profile.classic_protocol(),
-        };
+        });
         self.writes.respond(member.revision, id, synced, ctx);
         Ok(())
     }
@@ -265,6 +271,6 @@ impl IncrementalGroup {
         };
         let results = leaving.iter().map(remove).collect();
         self.writes
-            .respond_when_clean(id, GroupResponse::Left(results), ctx);
+            .respond_when_clean(id, GroupResponse::Leave(results), ctx);
     }
 }

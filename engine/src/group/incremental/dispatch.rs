@@ -8,7 +8,7 @@ use super::subscription::{GroupMetadata, Scope};
 use crate::group::MemberHeartbeat;
 use crate::group::pending::Context;
 use crate::group::progress::Positions;
-use crate::group::request::{GroupAction, GroupResponse, Join};
+use crate::group::request::{GroupAction, GroupResponse, Join, JoinOutcome};
 use crate::group::state::Group;
 use crate::ids::RequestId;
 use crate::metadata::GroupType;
@@ -39,9 +39,9 @@ impl Group {
             return Ok(());
         };
         let required = match action {
-            GroupAction::Describe
+            GroupAction::DescribeGroup
             | GroupAction::DescribeProgress
-            | GroupAction::Delete
+            | GroupAction::DeleteGroup
             | GroupAction::EndTransaction(_) => group.group_type,
             GroupAction::FetchOffsets(fetch) if fetch.partitions.is_none() => group.group_type,
             GroupAction::MemberHeartbeat(heartbeat) => heartbeat.group_type,
@@ -53,7 +53,9 @@ impl Group {
         }
         let relies_on_empty_group = match action {
             GroupAction::Commit(commit) => commit.is_standalone(),
-            GroupAction::Join(_) | GroupAction::Delete | GroupAction::DeleteOffsets(_) => true,
+            GroupAction::Join(_)
+            | GroupAction::DeleteGroup
+            | GroupAction::DeleteOffsets(_, None) => true,
             _ => false,
         };
         // Until the empty state is committed, a failover would restore the former members.
@@ -168,9 +170,9 @@ impl Group {
         }
         let deadline = ctx.now.monotonic.plus_ms(join.session_timeout_ms.into());
         self.add_pending_member(join.new_member_id.clone(), deadline);
-        Ok(Some(GroupResponse::MemberIdRequired(
+        Ok(Some(GroupResponse::Join(JoinOutcome::MemberIdRequired(
             join.new_member_id.clone(),
-        )))
+        ))))
     }
 
     fn replace_classic_members(&mut self, group: IncrementalGroup, ctx: &mut Context<'_>) {
@@ -205,7 +207,7 @@ impl IncrementalGroup {
             GroupAction::MemberHeartbeat(request) => self.heartbeat(id, *request, scope, ctx)?,
             GroupAction::ClaimShareGroup => {
                 self.writes
-                    .respond_when_clean(id, GroupResponse::Claimed, ctx)
+                    .respond_when_clean(id, GroupResponse::ClaimShareGroup(()), ctx)
             }
             GroupAction::Join(join) => self.join(id, join, Protocol::Classic, scope, ctx)?,
             GroupAction::JoinIncrementally(join) => {

@@ -125,7 +125,7 @@ impl IncrementalGroup {
         self.writes.respond(
             member.revision,
             id,
-            GroupResponse::MemberStatus(status),
+            GroupResponse::MemberHeartbeat(status),
             ctx,
         );
         Ok(())
@@ -193,7 +193,7 @@ impl IncrementalGroup {
             assignment: None,
         };
         self.writes
-            .respond_when_clean(id, GroupResponse::MemberStatus(status), ctx);
+            .respond_when_clean(id, GroupResponse::MemberHeartbeat(status), ctx);
         Ok(())
     }
 

@@ -19,7 +19,7 @@ use crate::group::ReplayError;
 use crate::group::pending::{Change, Context};
 use crate::group::rebalance::Phase;
 use crate::group::record::{INCREMENTAL_HEADER, RecordedGroup};
-use crate::group::request::{GroupResponse, GroupState};
+use crate::group::request::{GroupResponse, GroupState, Synced};
 use crate::group::settings::RETRY_MS;
 use crate::group::state::Group;
 use crate::ids::RequestId;
@@ -140,7 +140,7 @@ impl WriteState {
 
 fn response_bytes(response: &GroupResponse) -> usize {
     let variable = match response {
-        GroupResponse::MemberStatus(status) => {
+        GroupResponse::MemberHeartbeat(status) => {
             let topics = status.assignment.iter().flatten();
             topics
                 .map(|topic| {
@@ -148,8 +148,8 @@ fn response_bytes(response: &GroupResponse) -> usize {
                 })
                 .sum()
         }
-        GroupResponse::Synced { assignment, .. } => assignment.len(),
-        GroupResponse::Left(results) => size_of_val(&results[..]),
+        GroupResponse::Sync(Synced { assignment, .. }) => assignment.len(),
+        GroupResponse::Leave(results) => size_of_val(&results[..]),
         _ => 0,
     };
     size_of_val(response) + variable

@@ -72,7 +72,7 @@ fn failed_deletion_keeps_group_and_offsets() {
     let mut harness = Harness::new();
     harness.commit("g", None, 5).unwrap();
     harness.auto_commit = false;
-    let id = harness.send("g", GroupAction::Delete);
+    let id = harness.send("g", GroupAction::DeleteGroup);
     assert_eq!(
         harness.commit("g", None, 6),
         Err(Rejection::CoordinatorUnavailable)
@@ -82,14 +82,14 @@ fn failed_deletion_keeps_group_and_offsets() {
     harness.fail_one(Rejection::PolicyViolation);
     assert_eq!(harness.rejection(id), Rejection::CoordinatorUnavailable);
     assert_eq!(harness.offset("g"), Some(5));
-    let id = harness.send("g", GroupAction::DeleteOffsets(vec![partition(1, 0)]));
+    let id = harness.send("g", GroupAction::DeleteOffsets(vec![partition(1, 0)], None));
     harness.fail_one(Rejection::PolicyViolation);
     assert_eq!(harness.rejection(id), Rejection::CoordinatorUnavailable);
     assert_eq!(harness.offset("g"), Some(5));
     harness.auto_commit = true;
     assert!(
         harness
-            .call("g", GroupAction::DeleteOffsets(vec![partition(1, 0)]))
+            .call("g", GroupAction::DeleteOffsets(vec![partition(1, 0)], None))
             .is_ok()
     );
     assert_eq!(harness.offset("g"), None);
@@ -223,7 +223,7 @@ fn coordinator_rejects_requests_while_loading() {
     let fences = harness.stable_group("g", &["a"]);
     harness.commit("g", Some(&fences[0]), 5).unwrap();
     harness.coordinator = Coordinator::new(harness.settings.clone(), harness.config, harness.now);
-    let rejected = harness.call("g", GroupAction::Describe);
+    let rejected = harness.call("g", GroupAction::DescribeGroup);
     assert_eq!(rejected.unwrap_err(), Rejection::CoordinatorLoading);
     harness.replay();
     assert_eq!(
@@ -279,7 +279,7 @@ fn commit_validates_each_offset_separately() {
         is_reset: false,
     };
     let results = match harness.call("g", GroupAction::Commit(commit)) {
-        Ok(GroupResponse::Committed(results)) => results,
+        Ok(GroupResponse::Commit(results)) => results,
         other => panic!("{other:?}"),
     };
     let results: Vec<_> = results.into_iter().map(|(_, result)| result).collect();

@@ -199,7 +199,7 @@ fn replaced_static_member_is_fenced_in_every_request() {
         .call("g", GroupAction::Leave(vec![leaving]))
         .unwrap();
     assert!(
-        matches!(left, GroupResponse::Left(results) if results == [Err(Rejection::FencedInstanceId)])
+        matches!(left, GroupResponse::Leave(results) if results == [Err(Rejection::FencedInstanceId)])
     );
     assert_eq!(harness.offset("g"), Some(100));
 }

@@ -39,7 +39,7 @@ impl Harness {
         let id = self.send("g", GroupAction::MemberHeartbeat(request.into()));
         self.advance_ms(100);
         match self.take_response(id)? {
-            GroupResponse::MemberStatus(status) => Ok((
+            GroupResponse::MemberHeartbeat(status) => Ok((
                 status.member_epoch,
                 flatten(&status.assignment.unwrap_or_default()),
             )),
@@ -391,7 +391,7 @@ fn share_members_have_all_partitions_and_the_type_is_permanent() {
         Rejection::WrongGroupType
     );
     harness.call("g", GroupAction::ClaimShareGroup).unwrap();
-    harness.call("g", GroupAction::Delete).unwrap();
+    harness.call("g", GroupAction::DeleteGroup).unwrap();
     harness.commit("g", None, 1).unwrap();
     assert_eq!(
         harness.call("g", GroupAction::ClaimShareGroup).unwrap_err(),

@@ -32,7 +32,7 @@ fn commit_partitions(
         is_reset: false,
     });
     match harness.call("g", action) {
-        Ok(GroupResponse::Committed(results)) => {
+        Ok(GroupResponse::Commit(results)) => {
             results.into_iter().map(|(_, result)| result).collect()
         }
         other => panic!("unexpected response {other:?}"),
@@ -46,7 +46,7 @@ fn repeated_partition_is_stored_once() {
     assert_eq!(results, [Ok(()); 5]);
     assert_eq!(harness.log.last().unwrap().len(), 2);
 
-    let deletion = GroupAction::DeleteOffsets(vec![partition(1, 0); 5]);
+    let deletion = GroupAction::DeleteOffsets(vec![partition(1, 0); 5], None);
     harness.call("g", deletion).unwrap();
     assert_eq!(harness.log.last().unwrap().len(), 1);
     assert_eq!(harness.offsets("g"), [(partition(1, 1), 1)]);

@@ -26,12 +26,12 @@ fn single_member_group_lifecycle() {
     assert_eq!(harness.commit("g", Some(&fence), 7), Ok(()));
     assert_eq!(harness.offset("g"), Some(7));
     let left = harness.call("g", leave("a")).unwrap();
-    assert!(matches!(left, GroupResponse::Left(results) if results == [Ok(())]));
+    assert!(matches!(left, GroupResponse::Leave(results) if results == [Ok(())]));
     let description = harness.describe("g");
     assert_eq!(description.state, GroupState::Empty);
     assert!(description.generation > joined.generation);
     assert_eq!(harness.offset("g"), Some(7));
-    assert!(harness.call("g", GroupAction::Delete).is_ok());
+    assert!(harness.call("g", GroupAction::DeleteGroup).is_ok());
     assert_eq!(harness.state("g"), GroupState::Dead);
     assert_eq!(harness.offset("g"), None);
 }
@@ -182,7 +182,9 @@ fn new_member_must_rejoin_with_assigned_id() {
     let response = harness
         .call("g", GroupAction::Join(required.clone()))
         .unwrap();
-    assert!(matches!(response, GroupResponse::MemberIdRequired(id) if id == "a"));
+    assert!(
+        matches!(response, GroupResponse::Join(JoinOutcome::MemberIdRequired(id)) if id == "a")
+    );
     assert_eq!(harness.state("g"), GroupState::Empty);
     let with_id = Join {
         member_id: "a".to_string(),
@@ -419,7 +421,7 @@ fn groups_are_listed_in_order() {
     harness.commit("b", None, 1).unwrap();
     harness.stable_group("a", &["m"]);
     let listed = match harness.call("", GroupAction::ListAfter("".into())) {
-        Ok(GroupResponse::Listed(listed)) => listed,
+        Ok(GroupResponse::ListAfter(listed)) => listed,
         other => panic!("{other:?}"),
     };
     let summary: Vec<_> = listed
@@ -445,11 +447,11 @@ fn groups_are_listed_in_order() {
 fn non_empty_group_cannot_be_deleted() {
     let mut harness = Harness::new();
     harness.stable_group("g", &["a"]);
-    let rejected = harness.call("g", GroupAction::Delete);
+    let rejected = harness.call("g", GroupAction::DeleteGroup);
     assert_eq!(rejected.unwrap_err(), Rejection::NonEmptyGroup);
-    let rejected = harness.call("g", GroupAction::DeleteOffsets(vec![partition(1, 0)]));
+    let rejected = harness.call("g", GroupAction::DeleteOffsets(vec![partition(1, 0)], None));
     assert_eq!(rejected.unwrap_err(), Rejection::NonEmptyGroup);
-    let unknown = harness.call("h", GroupAction::Delete);
+    let unknown = harness.call("h", GroupAction::DeleteGroup);
     assert_eq!(unknown.unwrap_err(), Rejection::GroupIdNotFound);
 }
 
@@ -460,7 +462,7 @@ fn deleting_unsubscribed_offsets_requires_current_generation() {
     let fences = harness.stable_group("g", &["a"]);
     let current = fences[0].generation;
     let mut remove = |generation| {
-        let action = GroupAction::DeleteUnsubscribedOffsets(generation, vec![partition(1, 0)]);
+        let action = GroupAction::DeleteOffsets(vec![partition(1, 0)], Some(generation));
         let removed = harness.call("g", action).map(drop);
         (removed, harness.offset("g"))
     };

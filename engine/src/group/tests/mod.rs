@@ -24,8 +24,8 @@ use bytes::Bytes;
 
 use super::*;
 use crate::group::request::{
-    Commit, GroupDescription, GroupState, Join, Joined, LeavingMember, MemberFence, OffsetFetch,
-    OffsetToCommit, Sync,
+    Commit, GroupDescription, GroupState, Join, JoinOutcome, Joined, LeavingMember, MemberFence,
+    OffsetFetch, OffsetToCommit, Sync, Synced,
 };
 use crate::ids::{Generation, Offset, PartitionId, PartitionIndex, TenantId};
 use crate::invariants::Checker;
@@ -247,14 +247,14 @@ impl Harness {
 
     fn joined(&mut self, id: RequestId) -> Joined {
         match self.take_response(id) {
-            Ok(GroupResponse::Joined(joined)) => joined,
+            Ok(GroupResponse::Join(JoinOutcome::Joined(joined))) => joined,
             other => panic!("{other:?}"),
         }
     }
 
     fn assignment(&mut self, id: RequestId) -> Bytes {
         match self.take_response(id) {
-            Ok(GroupResponse::Synced { assignment, .. }) => assignment,
+            Ok(GroupResponse::Sync(Synced { assignment, .. })) => assignment,
             other => panic!("{other:?}"),
         }
     }
@@ -288,8 +288,8 @@ impl Harness {
     }
 
     fn describe(&mut self, group: &str) -> GroupDescription {
-        match self.call(group, GroupAction::Describe) {
-            Ok(GroupResponse::Described(description)) => description,
+        match self.call(group, GroupAction::DescribeGroup) {
+            Ok(GroupResponse::DescribeGroup(description)) => description,
             other => panic!("{other:?}"),
         }
     }
@@ -311,7 +311,7 @@ impl Harness {
         offset: u64,
     ) -> Result<(), Rejection> {
         match self.call(group, commit(fence, partition(1, 0), offset))? {
-            GroupResponse::Committed(results) => results[0].1,
+            GroupResponse::Commit(results) => results[0].1,
             other => panic!("{other:?}"),
         }
     }
@@ -323,7 +323,7 @@ impl Harness {
             requires_stable: false,
         };
         match self.call(group, GroupAction::FetchOffsets(request)) {
-            Ok(GroupResponse::Offsets(offsets)) => offsets
+            Ok(GroupResponse::FetchOffsets(offsets)) => offsets
                 .iter()
                 .map(|stored| (stored.partition, stored.offset.0.cast_unsigned()))
                 .collect(),

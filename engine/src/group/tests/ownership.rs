@@ -164,16 +164,16 @@ impl Client {
         };
         self.pending = None;
         match response {
-            Ok(GroupResponse::MemberStatus(status)) => {
+            Ok(GroupResponse::MemberHeartbeat(status)) => {
                 self.epoch = status.member_epoch as u32;
                 self.assigned = flatten(&status.assignment.unwrap());
             }
-            Ok(GroupResponse::Joined(joined)) => {
+            Ok(GroupResponse::Join(JoinOutcome::Joined(joined))) => {
                 self.epoch = joined.generation.0;
                 self.must_join = false;
                 self.sync = Some(assign(&joined, &harness.image));
             }
-            Ok(GroupResponse::Synced { assignment, .. }) => {
+            Ok(GroupResponse::Sync(Synced { assignment, .. })) => {
                 self.assigned = decode(&assignment, &harness.image)
             }
             Ok(_) => {}

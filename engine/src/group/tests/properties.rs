@@ -183,12 +183,14 @@ impl Model {
             let group = request.group;
             let fences = self.fences.entry(group.clone()).or_default();
             match response {
-                GroupResponse::MemberIdRequired(member_id) => fences.push(MemberFence {
-                    generation: Generation::ZERO,
-                    member_id,
-                    instance_id: None,
-                }),
-                GroupResponse::Joined(joined) => {
+                GroupResponse::Join(JoinOutcome::MemberIdRequired(member_id)) => {
+                    fences.push(MemberFence {
+                        generation: Generation::ZERO,
+                        member_id,
+                        instance_id: None,
+                    })
+                }
+                GroupResponse::Join(JoinOutcome::Joined(joined)) => {
                     // A restart may restore the last committed generation, but a new generation
                     // must exceed all earlier ones.
                     let seen_generations = self.seen_generations.entry(group.clone()).or_default();
@@ -208,11 +210,11 @@ impl Model {
                         self.holders.insert(key, joined.member_id);
                     }
                 }
-                GroupResponse::Synced { .. } => {
+                GroupResponse::Sync(_) => {
                     let newest = self.assigned.entry(group).or_default();
                     *newest = request.generation.max(*newest);
                 }
-                GroupResponse::Committed(results) => {
+                GroupResponse::Commit(results) => {
                     let stored = results.iter().any(|(_, result)| result.is_ok());
                     assert!(
                         !(request.is_stale && stored),
@@ -323,10 +325,13 @@ impl Model {
                 let action = commit(fence.as_ref(), target, u64::from(*offset));
                 self.send(&group, action);
             }
-            Step::Delete { group } => self.send(&Self::group(*group), GroupAction::Delete),
+            Step::Delete { group } => self.send(&Self::group(*group), GroupAction::DeleteGroup),
             Step::DeleteOffsets { group, topic } => {
                 let partitions = vec![partition(topic % 3, 0), partition(topic % 3, 1)];
-                self.send(&Self::group(*group), GroupAction::DeleteOffsets(partitions));
+                self.send(
+                    &Self::group(*group),
+                    GroupAction::DeleteOffsets(partitions, None),
+                );
             }
             Step::PurgeTopic { topic } => {
                 let mut out = Vec::new();

@@ -65,8 +65,11 @@ fn interleaved_appends_override_snapshot_records() {
             );
         }
         match round {
-            3 => drop(harness.send("s9", GroupAction::Delete)),
-            5 => drop(harness.send("s8", GroupAction::DeleteOffsets(vec![partition(1, 19)]))),
+            3 => drop(harness.send("s9", GroupAction::DeleteGroup)),
+            5 => drop(harness.send(
+                "s8",
+                GroupAction::DeleteOffsets(vec![partition(1, 19)], None),
+            )),
             7 => drop(harness.send("g9", leave("a"))),
             _ => {}
         }
@@ -102,10 +105,10 @@ fn records_before_snapshot_do_not_affect_replay() {
     // Snapshot records of just deleted keys are appended after their tombstones.
     for number in 0..10 {
         harness.commit_one();
-        harness.send(&format!("s{number}"), GroupAction::Delete);
+        harness.send(&format!("s{number}"), GroupAction::DeleteGroup);
         harness.send(
             &format!("s{number}"),
-            GroupAction::DeleteOffsets(vec![partition(1, 3)]),
+            GroupAction::DeleteOffsets(vec![partition(1, 3)], None),
         );
         harness.send("g1", commit(None, partition(2, 0), 1));
     }
@@ -218,8 +221,11 @@ fn kafka_readers_see_no_stale_copy_and_a_tombstone_for_each_offset() {
     harness.auto_commit = false;
     harness.begin_snapshot();
     harness.send("s0", commit(None, partition(1, 0), 1_000));
-    harness.send("s1", GroupAction::DeleteOffsets(vec![partition(1, 0)]));
-    harness.send("s2", GroupAction::Delete);
+    harness.send(
+        "s1",
+        GroupAction::DeleteOffsets(vec![partition(1, 0)], None),
+    );
+    harness.send("s2", GroupAction::DeleteGroup);
     harness.commit_all();
     assert!(harness.log_start_offset > 0);
 

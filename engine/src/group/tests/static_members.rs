@@ -189,7 +189,7 @@ fn group_with_pending_replacement_cannot_be_deleted() {
     harness.advance_ms(10_001);
     assert_eq!(harness.state("g"), GroupState::Empty);
     let waiting = restart_member(&mut harness, "a2", "a");
-    let rejected = harness.call("g", GroupAction::Delete);
+    let rejected = harness.call("g", GroupAction::DeleteGroup);
     assert_eq!(rejected.unwrap_err(), Rejection::NonEmptyGroup);
     harness.fail_one(Rejection::PolicyViolation);
     harness.commit_all();

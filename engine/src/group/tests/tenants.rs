@@ -18,7 +18,7 @@ fn equal_names_in_different_tenants_survive_restarts_and_snapshots() {
             harness.tenant = tenant;
             assert_eq!(harness.offset("g"), Some(offset));
             let listed = harness.call("", GroupAction::ListAfter("".into()));
-            assert!(matches!(listed, Ok(GroupResponse::Listed(groups)) if groups.len() == 1));
+            assert!(matches!(listed, Ok(GroupResponse::ListAfter(groups)) if groups.len() == 1));
         }
         harness.begin_snapshot();
     }

@@ -55,7 +55,7 @@ impl Harness {
             "g",
             in_transaction(transaction, commit(fence, partition(1, 0), offset)),
         )? {
-            GroupResponse::Committed(results) => results[0].1,
+            GroupResponse::Commit(results) => results[0].1,
             other => panic!("{other:?}"),
         }
     }
@@ -63,7 +63,7 @@ impl Harness {
     fn end(&mut self, transaction: Transaction, outcome: Outcome) {
         let response = self.call("g", marker(transaction, outcome));
         assert!(
-            matches!(response, Ok(GroupResponse::TransactionEnded)),
+            matches!(response, Ok(GroupResponse::EndTransaction(()))),
             "{response:?}"
         );
     }
@@ -75,7 +75,7 @@ impl Harness {
             requires_stable: true,
         };
         match self.call("g", GroupAction::FetchOffsets(fetch))? {
-            GroupResponse::Offsets(offsets) => Ok(offsets
+            GroupResponse::FetchOffsets(offsets) => Ok(offsets
                 .first()
                 .map(|stored| stored.offset.0.cast_unsigned())),
             other => panic!("{other:?}"),
@@ -294,8 +294,8 @@ proptest! {
                 Step::End(id, true) => marker((id, 1), Outcome::Commit),
                 Step::End(id, false) => marker((id, 1), Outcome::Abort),
                 Step::Commit(index) => commit(None, partition(1, index), offset),
-                Step::DeleteOffset(index) => GroupAction::DeleteOffsets(vec![partition(1, index)]),
-                Step::DeleteGroup => GroupAction::Delete,
+                Step::DeleteOffset(index) => GroupAction::DeleteOffsets(vec![partition(1, index)], None),
+                Step::DeleteGroup => GroupAction::DeleteGroup,
                 Step::Purge => {
                     harness.commit_all();
                     let mut out = Vec::new();

@@ -296,7 +296,7 @@ impl Redrives {
         };
         let partition = peers.start_query(log.partition, partitions);
         let peer = PartitionId { partition, ..log };
-        let request = ShareCall::Share(ShareAction::Describe);
+        let request = ShareCall::Share(ShareAction::DescribeShare);
         cx.effects
             .push(ShareEffect::Call(Self::PEER_TOKEN, peer, request));
         self.is_asking = true;
@@ -307,7 +307,7 @@ impl Redrives {
         self.is_asking = false;
         let mut progress: &[RedriveProgress] = &[];
         if let Ok(CallResponse::Share(response)) = result
-            && let ShareResponse::Status(status) = &**response
+            && let ShareResponse::DescribeShare(status) = &**response
         {
             progress = &status.redrives;
         }

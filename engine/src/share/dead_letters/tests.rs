@@ -220,7 +220,7 @@ impl World {
                     }],
                     ..ShareStatus::default()
                 };
-                let response = CallResponse::Share(Box::new(ShareResponse::Status(status)));
+                let response = CallResponse::Share(Box::new(ShareResponse::DescribeShare(status)));
                 self.effects.pop();
                 self.after(0, |cx| redrives.on_peer_response(&Ok(response), cx));
             }

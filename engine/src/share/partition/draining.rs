@@ -469,8 +469,8 @@ fn reported_keys(result: CallResult) -> Option<UnfinishedKeys> {
         return None;
     };
     match *response {
-        ShareResponse::Unfinished(keys) => keys,
-        ShareResponse::Drained(true) => Some(UnfinishedKeys {
+        ShareResponse::FindUnfinished(keys) => keys,
+        ShareResponse::IsDrained(true) => Some(UnfinishedKeys {
             keys: BTreeMap::new(),
             is_complete: true,
         }),

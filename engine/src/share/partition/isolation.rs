@@ -28,8 +28,7 @@ use super::state::State;
 use crate::ids::PartitionId;
 use crate::mutations::{Rule, holds};
 use crate::share::{
-    CallResult, CallToken, SessionId, ShareContext, ShareResponse, WorkerId, WorkerReservation,
-    WorkerState,
+    CallResult, CallToken, SessionId, ShareContext, WorkerId, WorkerReservation, WorkerState,
 };
 use crate::time::Monotonic;
 
@@ -259,10 +258,10 @@ impl Isolation {
         request: Option<WorkerReservation>,
         state: &State,
         now: Monotonic,
-    ) -> ShareResponse {
+    ) -> (WorkerState, u64) {
         let previous = self.reservations.remove(&claimant);
         let Some(request) = request else {
-            return ShareResponse::Reserved(WorkerState::Idle, 0);
+            return (WorkerState::Idle, 0);
         };
         let worker = request.worker;
         let renewed = previous.filter(|reservation| reservation.worker == worker);
@@ -276,9 +275,9 @@ impl Isolation {
         let own = self.claim.as_ref().filter(|claim| claim.worker == worker);
         let mut rivals = self.claimants(worker).chain(own.map(|_| self.log));
         if rivals.any(|rival| rival < claimant) || self.departures.contains_key(&worker) {
-            ShareResponse::Reserved(WorkerState::Unavailable, id)
+            (WorkerState::Unavailable, id)
         } else {
-            ShareResponse::Reserved(local_state(worker, state), id)
+            (local_state(worker, state), id)
         }
     }
 

@@ -40,9 +40,9 @@ mod inspect;
 #[cfg(test)]
 mod tests;
 
+use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
-use alloc::{format, vec};
 use core::ops::Range;
 
 use bytes::Bytes;
@@ -375,7 +375,7 @@ impl SharePartition {
         // A request can arrive after a lease's deadline, but before the poll that expires the lease.
         settlement::expire_leases(state, &mut Budget::new(cx), cx);
         let response = match action {
-            ShareAction::Settle(settlements) => ShareResponse::Settled(settlement::settle_all(
+            ShareAction::Settle(settlements) => ShareResponse::Settle(settlement::settle_all(
                 &settlements,
                 state,
                 &mut self.buffers.copies,
@@ -386,30 +386,23 @@ impl SharePartition {
                 self.isolation
                     .on_session_ended(session, state, cx.now.monotonic);
                 settlement::end_session(session, end, state, cx);
-                ShareResponse::Done
+                ShareResponse::EndSession(())
             }
-            ShareAction::Describe => ShareResponse::Status(ShareStatus {
+            ShareAction::DescribeShare => ShareResponse::DescribeShare(ShareStatus {
                 paused_messages: admin::paused_messages(&self.state),
                 ..self.status()
             }),
             ShareAction::ListPaused(from, limit) => {
-                ShareResponse::Paused(admin::list_paused(state, from, limit, cx.now.wall.0))
+                ShareResponse::ListPaused(admin::list_paused(state, from, limit, cx.now.wall.0))
             }
-            ShareAction::Skip(key) => ShareResponse::Skipped(admin::skip(
+            ShareAction::Skip(key, offset) => ShareResponse::Skip(admin::skip(
                 key.as_ref().map(|key| key.as_slice()),
-                None,
+                offset,
                 &mut self.draining,
                 state,
                 cx,
             )?),
-            ShareAction::SkipAt(key, offset) => ShareResponse::Skipped(admin::skip(
-                key.as_ref().map(|key| key.as_slice()),
-                Some(offset),
-                &mut self.draining,
-                state,
-                cx,
-            )?),
-            ShareAction::Reset(offset) => {
+            ShareAction::ResetShare(offset) => {
                 if i64::try_from(offset.0).is_err() {
                     return Err(Rejection::OffsetOutOfRange(None));
                 }
@@ -426,44 +419,44 @@ impl SharePartition {
                 }
                 self.rescan = Rescan::default();
                 self.buffers.source.release_below(u64::MAX);
-                ShareResponse::Done
+                ShareResponse::ResetShare(())
             }
             ShareAction::RecheckSources => {
                 self.draining.recheck(state);
-                ShareResponse::Done
+                ShareResponse::RecheckSources(())
             }
             ShareAction::DeadLetter(_) if cx.subscription.kind != SubscriptionKind::Consumer => {
                 return Err(Rejection::WrongGroupType);
             }
             ShareAction::DeadLetter(failure) => {
-                ShareResponse::Settled(vec![Ok(failures::report(&failure, state, cx)?)])
+                ShareResponse::DeadLetter(failures::report(&failure, state, cx)?)
             }
             ShareAction::FindHeld(ranges) => {
                 let may_hold = |(from, to): &(Offset, Offset)| self.may_hold(from.0..to.0);
-                ShareResponse::Held(ranges.iter().map(may_hold).collect())
+                ShareResponse::FindHeld(ranges.iter().map(may_hold).collect())
             }
             ShareAction::IsDrained(offset) => {
                 let is_finished = admin::status(state).start_offset >= offset;
                 // After several cutovers, this partition may itself still wait for earlier sources of the same keys.
                 self.draining.poll(state, &self.buffers.source, cx);
-                ShareResponse::Drained(self.draining.is_drained() && is_finished)
+                ShareResponse::IsDrained(self.draining.is_drained() && is_finished)
             }
             ShareAction::FindUnfinished(query) => {
-                ShareResponse::Unfinished(draining::find_unfinished(&query, state, cx))
+                ShareResponse::FindUnfinished(draining::find_unfinished(&query, state, cx))
             }
             ShareAction::Reserve(claimant, request) => {
-                self.isolation
-                    .reserve(claimant, request, state, cx.now.monotonic)
+                let now = cx.now.monotonic;
+                ShareResponse::Reserve(self.isolation.reserve(claimant, request, state, now))
             }
             ShareAction::FindRedrivable(candidates) => {
-                ShareResponse::Redrivable(admin::find_redrivable(&candidates, state, cx))
+                ShareResponse::FindRedrivable(admin::find_redrivable(&candidates, state, cx))
             }
-            ShareAction::Inspect(messages) => ShareResponse::Inspected(self.inspect(&messages, cx)),
+            ShareAction::Inspect(messages) => ShareResponse::Inspect(self.inspect(&messages, cx)),
             ShareAction::FindCopies(query) => {
-                ShareResponse::Copies(inspect::find_copies(query, state, cx))
+                ShareResponse::FindCopies(inspect::find_copies(query, state, cx))
             }
             ShareAction::FindRedriven(sequences) => {
-                ShareResponse::Redriven(self.redrives.find_redriven(sequences))
+                ShareResponse::FindRedriven(self.redrives.find_redriven(sequences))
             }
         };
         self.state.end_transition(cx);

@@ -132,7 +132,7 @@ impl Round {
             return;
         };
         if let Ok(CallResponse::Share(response)) = result
-            && let ShareResponse::Reserved(worker_state, id) = **response
+            && let ShareResponse::Reserve((worker_state, id)) = **response
         {
             self.deadline = cx.now.monotonic.plus_ms(UNAVAILABLE_WAIT_MS);
             self.worker_state = self.worker_state.max(worker_state);

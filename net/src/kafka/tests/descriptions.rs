@@ -5,7 +5,7 @@ use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    GroupDescription, GroupState, MemberDescription, PartitionDescription,
+    DeleteOffsets, GroupDescription, GroupState, MemberDescription, PartitionDescription,
 };
 use corelog_engine::tenant::DEFAULT_TENANT;
 use corelog_wire::consumer_protocol::encode_subscription;
@@ -218,9 +218,9 @@ fn offset_delete_rejects_subscribed_topics() {
         plan.action(group).map(|action| (plan, action))
     };
     let subscribed = encode_subscription(["read"].into_iter()).unwrap();
-    let (planned, action) = plan(&group(GroupState::Stable, &[subscribed])).unwrap();
-    assert_eq!(action.generation, Some(Generation(4)));
-    let unread = action.partitions;
+    let (planned, DeleteOffsets(unread, generation)) =
+        plan(&group(GroupState::Stable, &[subscribed])).unwrap();
+    assert_eq!(generation, Some(Generation(4)));
     let unsubscribed = cluster.image.topic_named(DEFAULT_TENANT, "left").unwrap();
     assert_eq!((unread.len(), unread[0].topic), (1, unsubscribed.id));
     let removed = vec![(unread[0], Ok(()))];
@@ -250,6 +250,6 @@ fn offset_delete_rejects_subscribed_topics() {
     );
     let rebalancing = rejection_for(GroupState::PreparingRebalance, &[]);
     assert_eq!(rebalancing, Rejection::RebalanceInProgress);
-    let (_, action) = plan(&group(GroupState::Empty, &[])).unwrap();
-    assert_eq!((action.generation, action.partitions.len()), (None, 2));
+    let (_, DeleteOffsets(partitions, generation)) = plan(&group(GroupState::Empty, &[])).unwrap();
+    assert_eq!((generation, partitions.len()), (None, 2));
 }

@@ -1,9 +1,8 @@
 use bytes::Bytes;
 use corelog_engine::catalog::Catalog;
 use corelog_engine::ids::{Generation, LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::operation::JoinOutcome;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{CommittedOffset, Joined, JoinedMember, LeavingMember};
+use corelog_engine::request::{CommittedOffset, JoinOutcome, Joined, JoinedMember, LeavingMember};
 use corelog_engine::tenant::DEFAULT_TENANT;
 use corelog_wire::{
     ErrorCode, JoinGroupRequest, LeaveGroupRequest, MemberIdentity, OffsetCommitRequest,

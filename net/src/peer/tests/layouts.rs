@@ -92,7 +92,7 @@ fn requests() -> Vec<Request> {
         tenant: None,
         coordinator: PARTITION,
         group: "group".into(),
-        action: GroupAction::DeleteUnsubscribedOffsets(Generation(3), vec![PARTITION]),
+        action: GroupAction::DeleteOffsets(vec![PARTITION], Some(Generation(3))),
     }));
     let sync = Sync {
         fence,
@@ -133,7 +133,7 @@ fn responses() -> Vec<Response> {
             }),
             watched_from: None,
         }]),
-        Response::Group(GroupResponse::Committed(vec![(
+        Response::Group(GroupResponse::Commit(vec![(
             PARTITION,
             Err(Rejection::out_of_range(Offset(9), Offset(2), Offset(5))),
         )])),

@@ -13,10 +13,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_batch::batches;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::operation::DescribeGroup;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{
-    FetchPartition, FetchRejection, Fetched, GroupState, OffsetFetch, Sync,
+    DescribeGroup, FetchPartition, FetchRejection, Fetched, GroupState, OffsetFetch, Sync,
 };
 use corelog_engine::share::{
     ConsumerFailure, Contract, DeadLetter, DeliveryEncoder, DescribeShare, FindRedrivable,
@@ -561,7 +560,7 @@ impl DeadLetters<'_> {
             .service
             .share_groups()
             .call(PartitionId { topic, ..source }, failure)
-            .await??)
+            .await?)
     }
 
     /// The group's committed offset, provided that the caller may commit to the partition.

@@ -11,9 +11,10 @@ use bytes::Bytes;
 use corelog_api::groups::JoinRequest;
 use corelog_engine::group::GroupProgress;
 use corelog_engine::metadata::Topic;
-use corelog_engine::operation::{Heartbeat, Leave};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{GroupListing, GroupState, Joined, LeavingMember, MemberFence, Sync};
+use corelog_engine::request::{
+    GroupListing, GroupState, Heartbeat, Joined, Leave, LeavingMember, MemberFence, Sync,
+};
 use corelog_net::http::group::{
     GroupEntry, JoiningClient, WithheldView, assign_as_leader, describe_group_response,
     join_response, list_groups_response, subscribed_topics, validate_heartbeat, validate_join,

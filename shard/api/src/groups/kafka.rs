@@ -5,9 +5,9 @@ pub mod offsets;
 
 use std::ops::ControlFlow;
 
-use corelog_engine::operation::{GroupOperation, Heartbeat, Leave};
+use corelog_engine::operation::GroupOperation;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::GroupListing;
+use corelog_engine::request::{GroupListing, Heartbeat, Leave};
 use corelog_net::kafka::groups::{self, GroupFilter, JoiningClient, group_error_code, result_code};
 use corelog_net::kafka::unique_by;
 use corelog_runtime::tenants::collect_yielding;

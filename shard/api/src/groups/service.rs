@@ -13,13 +13,12 @@ use corelog_engine::controller;
 use corelog_engine::group::GroupProgress;
 use corelog_engine::ids::{PartitionId, TenantId};
 use corelog_engine::metadata::{GroupType, Image};
-use corelog_engine::operation::{
-    DeleteGroup, DescribeGroup, DescribeProgress, GroupOperation, JoinIncrementally,
-};
+use corelog_engine::operation::GroupOperation;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    CommittedOffset, GroupAction, GroupDescription, GroupListing, GroupRequest, GroupResponse,
-    GroupState, Join, Joined, Request, Response,
+    CommittedOffset, DeleteGroup, DescribeGroup, DescribeProgress, GroupAction, GroupDescription,
+    GroupListing, GroupRequest, GroupResponse, GroupState, Join, JoinIncrementally, JoinOutcome,
+    Joined, ListAfter, ListAll, Request, Response,
 };
 use corelog_engine::share::SubscriptionKind;
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
@@ -59,10 +58,8 @@ impl Groups<'_> {
             heartbeat.principal = Some(self.service.principal().clone());
         }
         let audited_as = match action {
-            GroupAction::Delete => Some("delete_group"),
-            GroupAction::DeleteOffsets(_) | GroupAction::DeleteUnsubscribedOffsets(..) => {
-                Some("delete_offsets")
-            }
+            GroupAction::DeleteGroup => Some("delete_group"),
+            GroupAction::DeleteOffsets(..) => Some("delete_offsets"),
             _ => None,
         };
         let sent = self.send_action(
@@ -140,7 +137,11 @@ impl Groups<'_> {
             self.service
                 .authorize(Action::Topic(TopicAccess::Describe, &topic))?;
         }
-        self.call(group, JoinIncrementally(join.clone())).await
+        match self.call(group, JoinIncrementally(join.clone())).await? {
+            JoinOutcome::Joined(joined) => Ok(joined),
+            // An HTTP member never asks for this round trip, so only a faulty peer responds with it.
+            JoinOutcome::MemberIdRequired(_) => Err(Rejection::CoordinatorUnavailable),
+        }
     }
 
     pub(crate) fn send_action(
@@ -179,10 +180,12 @@ impl Groups<'_> {
                 service.require_group(GroupAccess::Read, &group)?;
             }
             match &mut response {
-                Ok(GroupResponse::Offsets(offsets)) => {
+                Ok(GroupResponse::FetchOffsets(offsets)) => {
                     service.groups().filter_offsets(offsets).await?
                 }
-                Ok(GroupResponse::Described(group)) => service.groups().filter_members(group).await,
+                Ok(GroupResponse::DescribeGroup(group)) => {
+                    service.groups().filter_members(group).await
+                }
                 _ => {}
             }
             response
@@ -246,8 +249,7 @@ impl Groups<'_> {
         mut visit: impl AsyncFnMut(GroupListing) -> ControlFlow<()>,
     ) -> Result<(), Rejection> {
         // The groups of all coordinators can exceed the memory of one core, so they are read in parts.
-        let first = GroupAction::ListAfter(after.to_owned());
-        let mut requests = self.for_each_coordinator(&first);
+        let mut requests = self.for_each_coordinator(&ListAfter(after.to_owned()));
         let sees_all = self.service.permits(Action::ListGroups);
         let mut subscribed = self.subscribed_consumer_groups();
         let mut result = Ok(());
@@ -256,8 +258,8 @@ impl Groups<'_> {
             'parts: for ((coordinator, _), response) in
                 take(&mut requests).into_iter().zip(responses)
             {
-                let Ok(GroupResponse::Listed(mut groups)) = response else {
-                    result = response.and(Err(Rejection::CoordinatorUnavailable));
+                let Ok(mut groups) = response else {
+                    result = response.map(drop);
                     continue;
                 };
                 let last = groups.last().map(|listing| listing.group.clone());
@@ -273,7 +275,7 @@ impl Groups<'_> {
                         continue 'parts;
                     }
                 }
-                requests.extend(last.map(|name| (coordinator, GroupAction::ListAfter(name))));
+                requests.extend(last.map(|name| (coordinator, ListAfter(name))));
             }
         }
         result
@@ -325,38 +327,34 @@ impl Groups<'_> {
     /// The groups of all tenants that this broker coordinates. Empty unless the principal is an operator.
     pub async fn coordinated(self) -> Vec<(TenantId, String)> {
         let local = self.service.with_routing(Routing::Broker);
-        let mut groups = Vec::new();
-        let requests = local.groups().for_each_coordinator(&GroupAction::ListAll);
-        for response in local.groups().call_coordinators(&requests).await {
-            if let Ok(GroupResponse::ListedAll(listed)) = response {
-                groups.extend(listed);
-            }
-        }
-        groups
+        let requests = local.groups().for_each_coordinator(&ListAll);
+        let responses = local.groups().call_coordinators(&requests).await;
+        responses.into_iter().flatten().flatten().collect()
     }
 
-    /// Addresses `action` to each coordinator that the routing policy reaches.
-    fn for_each_coordinator(self, action: &GroupAction) -> Vec<(PartitionId, GroupAction)> {
+    /// Addresses `operation` to each coordinator that the routing policy reaches.
+    fn for_each_coordinator<O: Clone>(self, operation: &O) -> Vec<(PartitionId, O)> {
         let coordinators = self
             .service
             .reachable_coordinators(Image::offsets_topic)
             .into_iter();
-        coordinators.map(|id| (id, action.clone())).collect()
+        coordinators.map(|id| (id, operation.clone())).collect()
     }
 
-    async fn call_coordinators(
+    async fn call_coordinators<O: GroupOperation + Clone>(
         self,
-        requests: &[(PartitionId, GroupAction)],
-    ) -> Vec<Result<GroupResponse, Rejection>> {
-        fan_out(IN_FLIGHT_REQUESTS_MAX, requests, |(coordinator, action)| {
-            let sent = self.send_to_coordinator(
-                *coordinator,
-                self.service.principal().tenant_id,
-                "",
-                action.clone(),
-            );
-            async move { sent?.await }
-        })
+        requests: &[(PartitionId, O)],
+    ) -> Vec<Result<O::Response, Rejection>> {
+        fan_out(
+            IN_FLIGHT_REQUESTS_MAX,
+            requests,
+            |(coordinator, operation)| {
+                let tenant = self.service.principal().tenant_id;
+                let action = operation.clone().into_action();
+                let sent = self.send_to_coordinator(*coordinator, tenant, "", action);
+                async move { O::response(sent?.await?).ok_or(Rejection::CoordinatorUnavailable) }
+            },
+        )
         .await
     }
 
@@ -460,7 +458,7 @@ impl Groups<'_> {
                 Ok(Response::Group(response)) => Ok(response),
                 // An unknown group has no offsets, which is not an error for a consumer.
                 Err(Rejection::GroupIdNotFound) if is_offset_fetch => {
-                    Ok(GroupResponse::Offsets(Vec::new()))
+                    Ok(GroupResponse::FetchOffsets(Vec::new()))
                 }
                 Ok(_) | Err(Rejection::NotLeader | Rejection::UnknownTopicOrPartition) => {
                     Err(Rejection::NotCoordinator)
@@ -494,7 +492,7 @@ fn add_expired(
 
 fn first_error(response: &Result<GroupResponse, Rejection>) -> Option<Rejection> {
     match response {
-        Ok(GroupResponse::Committed(results) | GroupResponse::OffsetsDeleted(results)) => {
+        Ok(GroupResponse::Commit(results) | GroupResponse::DeleteOffsets(results)) => {
             results.iter().find_map(|(_, result)| result.err())
         }
         other => other.as_ref().err().copied(),

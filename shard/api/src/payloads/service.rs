@@ -15,6 +15,7 @@ use corelog_engine::controller;
 use corelog_engine::ids::TopicId;
 use corelog_engine::metadata::Image;
 use corelog_engine::objects::{self, FindObject, FinishUpload, OpenUpload, Session};
+use corelog_engine::operation::ToLeader;
 use corelog_engine::quota::Rate;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::TopicAccess;
@@ -175,11 +176,7 @@ impl<'a> Payloads<'a> {
         self.service
             .with_routing(Routing::Cluster)
             .partitions()
-            .call(FinishUpload {
-                catalog,
-                topic,
-                reference,
-            })
+            .call(ToLeader(catalog, FinishUpload { topic, reference }))
             .await?;
         Ok(upload_id)
     }
@@ -241,7 +238,6 @@ impl<'a> Payloads<'a> {
             .image(|image| objects::catalog_for(image, nonce));
         let catalog = catalog.ok_or(Rejection::CoordinatorUnavailable)?;
         let open = OpenUpload {
-            catalog,
             topic,
             size,
             sha256,
@@ -253,7 +249,7 @@ impl<'a> Payloads<'a> {
             self.service
                 .with_routing(Routing::Cluster)
                 .partitions()
-                .call(open)
+                .call(ToLeader(catalog, open))
                 .await?,
         ))
     }
@@ -293,11 +289,7 @@ impl<'a> Payloads<'a> {
             .service
             .with_routing(Routing::Cluster)
             .partitions()
-            .call(FindObject {
-                catalog,
-                topic,
-                reference,
-            })
+            .call(ToLeader(catalog, FindObject { topic, reference }))
             .await?)
     }
 

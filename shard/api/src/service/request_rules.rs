@@ -1,15 +1,19 @@
-//! The permissions that each request to a core needs.
+//! Checks the access that each request to a core declares in its row.
 
+use corelog_engine::group::request as group;
 use corelog_engine::ids::{PartitionId, TopicId};
-use corelog_engine::objects::ObjectAction;
+use corelog_engine::objects::{self, ObjectAction};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{GroupAction, GroupRequest, Publish, Request};
-use corelog_engine::share::ShareAction;
+use corelog_engine::request::{Commit, GroupRequest, Publish, Request};
+use corelog_engine::share::{self, ShareAction};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess, TransactionAccess};
-use corelog_engine::transaction::{Marker, Outcome, TransactionAction, TransactionRequest};
+use corelog_engine::transaction::{self, Marker, Outcome, TransactionRequest};
 use corelog_runtime::tenants::consume_budget;
 
 use super::Service;
+
+/// Denies a request that only brokers may send. They send it without a principal, so it never passes these checks.
+const BROKERS_ONLY: Rejection = Rejection::ClusterAuthorizationFailed(None);
 
 /// The permission that a request needs on one of the topics that it lists.
 #[derive(Clone, Copy, PartialEq)]
@@ -20,58 +24,57 @@ pub(super) enum TopicCheck<'a> {
     Write(TopicId),
 }
 
+type TopicChecks<'a> = Box<dyn Iterator<Item = TopicCheck<'a>> + 'a>;
+
 /// The checks of the topics that a request lists, with one for consecutive partitions of a topic.
 pub(super) fn topic_checks(request: &Request) -> impl Iterator<Item = TopicCheck<'_>> {
-    let read = |partition: PartitionId| TopicCheck::Read(partition.topic);
-    let checks: Box<dyn Iterator<Item = TopicCheck<'_>>> = match request {
-        Request::Fetch(fetch) => Box::new(
-            fetch
-                .partitions
-                .iter()
-                .map(move |entry| read(entry.partition)),
-        ),
-        Request::Transaction(_, request) => match &request.action {
-            TransactionAction::Add(add) => {
-                let partitions = add
-                    .participants
-                    .iter()
-                    .filter(|participant| participant.group.is_none());
-                Box::new(
-                    partitions.map(|participant| TopicCheck::Write(participant.partition.topic)),
-                )
-            }
-            _ => Box::new(std::iter::empty()),
-        },
-        Request::Group(request) => match &request.action {
-            GroupAction::MemberHeartbeat(heartbeat) => Box::new(
-                heartbeat
-                    .topics
-                    .iter()
-                    .flatten()
-                    .map(|name| TopicCheck::Describe(name)),
-            ),
-            GroupAction::Commit(commit) => Box::new(
-                commit
-                    .offsets
-                    .iter()
-                    .map(move |entry| read(entry.partition)),
-            ),
-            GroupAction::CommitInTransaction(request) => Box::new(
-                request
-                    .commit
-                    .offsets
-                    .iter()
-                    .map(move |entry| read(entry.partition)),
-            ),
-            GroupAction::DeleteOffsets(ids) | GroupAction::DeleteUnsubscribedOffsets(_, ids) => {
-                Box::new(ids.iter().copied().map(read))
-            }
-            _ => Box::new(std::iter::empty()),
-        },
+    let checks = match request {
+        Request::Fetch(fetch) => read_checks(fetch.partitions.iter().map(|entry| entry.partition)),
+        Request::Transaction(_, request) => transaction_checks(request.action.rules().access),
+        Request::Group(request) => group_checks(request.action.rules().access),
         _ => Box::new(std::iter::empty()),
     };
     let mut previous = None;
     checks.filter(move |check| previous.replace(*check) != Some(*check))
+}
+
+fn read_checks<'a>(partitions: impl Iterator<Item = PartitionId> + 'a) -> TopicChecks<'a> {
+    Box::new(partitions.map(|partition| TopicCheck::Read(partition.topic)))
+}
+
+fn commit_checks(commit: &Commit) -> TopicChecks<'_> {
+    read_checks(commit.offsets.iter().map(|entry| entry.partition))
+}
+
+fn transaction_checks(access: transaction::Access<'_>) -> TopicChecks<'_> {
+    use transaction::Access;
+    match access {
+        Access::Participants(participants) => Box::new(
+            participants
+                .iter()
+                .filter(|participant| participant.group.is_none())
+                .map(|participant| TopicCheck::Write(participant.partition.topic)),
+        ),
+        Access::Id(_) | Access::Listing | Access::Brokers => Box::new(std::iter::empty()),
+    }
+}
+
+fn group_checks(access: group::Access<'_>) -> TopicChecks<'_> {
+    use group::Access;
+    match access {
+        Access::Member(heartbeat) => {
+            let names = heartbeat.topics.iter().flatten();
+            Box::new(names.map(|name| TopicCheck::Describe(name)))
+        }
+        Access::Commit(commit) => commit_checks(commit),
+        Access::TransactionalCommit(request) => commit_checks(&request.commit),
+        Access::DeleteOffsets(partitions) => read_checks(partitions.iter().copied()),
+        Access::Group(_)
+        | Access::Offsets
+        | Access::Listing
+        | Access::DescribeCluster
+        | Access::Brokers => Box::new(std::iter::empty()),
+    }
 }
 
 /// Checks read access to a list of partitions, with one decision for consecutive partitions of a topic.
@@ -138,7 +141,7 @@ impl Service {
                 (TopicAccess::Describe, *id)
             }
             Request::DeleteRecords(id, _) => (TopicAccess::Delete, *id),
-            Request::Query(id, query) => (query.access(), *id),
+            Request::Query(id, query) => (query.rules().access, *id),
             Request::Fetch(_) => return Ok(()),
             Request::ShareFetch(fetch) => {
                 return fetch
@@ -150,10 +153,7 @@ impl Service {
             Request::Share(log, action) => return self.authorize_share_action(log.topic, action),
             Request::Group(request) => return self.authorize_group_request(request),
             Request::Object(_, action) => return self.authorize_object_action(action),
-            // Brokers send these requests without a principal.
-            Request::ReferenceBounds(_) | Request::FindRecords(_) => {
-                return Err(Rejection::ClusterAuthorizationFailed(None));
-            }
+            Request::ReferenceBounds(_) | Request::FindRecords(_) => return Err(BROKERS_ONLY),
         };
         self.authorize_topic(access, partition.topic)
     }
@@ -179,55 +179,40 @@ impl Service {
     }
 
     fn authorize_object_action(&self, action: &ObjectAction) -> Result<(), Rejection> {
-        match action {
-            ObjectAction::Open(open) => self.authorize_topic(TopicAccess::Write, open.topic),
-            ObjectAction::Finish(finish) => self.authorize_topic(TopicAccess::Write, finish.topic),
-            ObjectAction::Find(find) => self.authorize_topic(TopicAccess::Read, find.topic),
-            ObjectAction::List(_) => self.authorize(Action::DescribeCluster),
-            ObjectAction::Adopt(_) => self.authorize(Action::AlterCluster),
-            // Brokers send these without a principal.
-            ObjectAction::Pin(_) | ObjectAction::Settle(_) | ObjectAction::NeedsDeletion(_) => {
-                Err(Rejection::ClusterAuthorizationFailed(None))
-            }
+        use objects::Access;
+        match action.rules().access {
+            Access::Topic(access, topic) => self.authorize_topic(access, topic),
+            Access::DescribeCluster => self.authorize(Action::DescribeCluster),
+            Access::AlterCluster => self.authorize(Action::AlterCluster),
+            Access::Brokers => Err(BROKERS_ONLY),
         }
     }
 
     fn authorize_group_request(&self, request: &GroupRequest) -> Result<(), Rejection> {
+        use group::Access;
         let is_own = request.tenant() == self.principal.tenant_id;
-        let group = |access| self.authorize(Action::Group(access, &request.group));
-        match &request.action {
-            // Operators read the offsets of all tenants for the lag metrics.
-            GroupAction::ListAll => self.authorize(Action::DescribeCluster),
-            GroupAction::FetchOffsets(_) if !is_own => self.authorize(Action::DescribeCluster),
+        let require = |access| self.authorize(Action::Group(access, &request.group));
+        match request.action.rules().access {
+            Access::DescribeCluster => self.authorize(Action::DescribeCluster),
+            Access::Offsets if !is_own => self.authorize(Action::DescribeCluster),
             _ if !is_own => Err(Rejection::GroupAuthorizationFailed),
-            // The response is filtered instead.
-            GroupAction::ListAfter(_) => self.authorize(Action::DescribeBrokers),
-            GroupAction::Describe
-            | GroupAction::DescribeProgress
-            | GroupAction::FetchOffsets(_) => group(GroupAccess::Describe),
-            GroupAction::Join(_)
-            | GroupAction::Sync(_)
-            | GroupAction::Heartbeat(_)
-            | GroupAction::JoinIncrementally(_)
-            | GroupAction::ClaimShareGroup
-            | GroupAction::Leave(_) => group(GroupAccess::Read),
-            GroupAction::MemberHeartbeat(heartbeat) => {
-                group(GroupAccess::Read)?;
+            Access::Group(access) => require(access),
+            Access::Offsets => require(GroupAccess::Describe),
+            Access::Member(heartbeat) => {
+                require(GroupAccess::Read)?;
                 if heartbeat.principal.as_ref() != Some(self.principal()) {
                     return Err(Rejection::GroupAuthorizationFailed);
                 }
                 Ok(())
             }
-            GroupAction::Commit(_) => group(GroupAccess::Read),
-            GroupAction::CommitInTransaction(request) => {
-                self.require_transaction(TransactionAccess::Write, &request.transaction.id)?;
-                group(GroupAccess::Read)
+            Access::Commit(_) => require(GroupAccess::Read),
+            Access::TransactionalCommit(commit) => {
+                self.require_transaction(TransactionAccess::Write, &commit.transaction.id)?;
+                require(GroupAccess::Read)
             }
-            // Brokers send this without a principal.
-            GroupAction::EndTransaction(_) => Err(Rejection::ClusterAuthorizationFailed(None)),
-            GroupAction::Delete
-            | GroupAction::DeleteOffsets(_)
-            | GroupAction::DeleteUnsubscribedOffsets(..) => group(GroupAccess::Delete),
+            Access::DeleteOffsets(_) => require(GroupAccess::Delete),
+            Access::Listing => self.authorize(Action::DescribeBrokers),
+            Access::Brokers => Err(BROKERS_ONLY),
         }
     }
 
@@ -236,28 +221,12 @@ impl Service {
         retry_topic: TopicId,
         action: &ShareAction,
     ) -> Result<(), Rejection> {
-        let (group, topic) = match action {
-            ShareAction::Describe
-            | ShareAction::FindRedriven(_)
-            | ShareAction::FindRedrivable(_) => (GroupAccess::Describe, TopicAccess::Describe),
-            // The response contains message keys or error texts.
-            ShareAction::ListPaused(..) | ShareAction::Inspect(_) | ShareAction::FindCopies(_) => {
-                (GroupAccess::Describe, TopicAccess::Read)
-            }
-            ShareAction::Settle(_)
-            | ShareAction::EndSession(..)
-            | ShareAction::Skip(_)
-            | ShareAction::SkipAt(..)
-            | ShareAction::Reset(_)
-            | ShareAction::RecheckSources
-            | ShareAction::DeadLetter(_) => (GroupAccess::Read, TopicAccess::Read),
-            // Brokers send these actions without a principal.
-            ShareAction::FindHeld(_)
-            | ShareAction::Reserve(..)
-            | ShareAction::IsDrained(_)
-            | ShareAction::FindUnfinished(_) => {
-                return Err(Rejection::ClusterAuthorizationFailed(None));
-            }
+        use share::Access;
+        let (group, topic) = match action.rules().access {
+            Access::Describe => (GroupAccess::Describe, TopicAccess::Describe),
+            Access::Inspect => (GroupAccess::Describe, TopicAccess::Read),
+            Access::Consume => (GroupAccess::Read, TopicAccess::Read),
+            Access::Brokers => return Err(BROKERS_ONLY),
         };
         self.authorize_subscription(retry_topic, group, topic)
     }
@@ -292,22 +261,18 @@ impl Service {
     }
 
     fn authorize_transaction_request(&self, request: &TransactionRequest) -> Result<(), Rejection> {
+        use transaction::Access;
         let require = |access| self.require_transaction(access, &request.id);
-        match &request.action {
+        match request.action.rules().access {
             _ if request.tenant != self.principal.tenant_id => {
                 Err(Rejection::TransactionalIdAuthorizationFailed)
             }
-            // Brokers send this without a principal.
-            TransactionAction::Verify(..) => Err(Rejection::ClusterAuthorizationFailed(None)),
-            // The response is filtered instead.
-            TransactionAction::List(_) => self.authorize(Action::DescribeBrokers),
-            TransactionAction::Describe => require(TransactionAccess::Describe),
-            TransactionAction::Init(_) | TransactionAction::End(_) => {
-                require(TransactionAccess::Write)
-            }
-            TransactionAction::Add(add) => {
+            Access::Brokers => Err(BROKERS_ONLY),
+            Access::Listing => self.authorize(Action::DescribeBrokers),
+            Access::Id(access) => require(access),
+            Access::Participants(participants) => {
                 require(TransactionAccess::Write)?;
-                add.participants
+                participants
                     .iter()
                     .try_for_each(|participant| match &participant.group {
                         // A partition is one of the request's `topic_checks`.

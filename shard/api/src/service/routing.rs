@@ -5,12 +5,10 @@ use std::time::Duration;
 
 use corelog_engine::ids::PartitionId;
 use corelog_engine::metadata::{Image, Topic};
-use corelog_engine::objects::ObjectAction;
+use corelog_engine::operation::RetrySafety;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{GroupAction, Request, RequestResult};
-use corelog_engine::share::ShareAction;
+use corelog_engine::request::{Request, RequestResult};
 use corelog_engine::time::Monotonic;
-use corelog_engine::transaction::TransactionAction;
 use corelog_runtime::sleep;
 use corelog_runtime::tenants::{ENTRIES_PER_POLL, collect_yielding, consume_budget};
 use futures_lite::future::or;
@@ -286,7 +284,7 @@ impl Retry {
                     .send(self.requester, self.partition, self.request.clone());
             }
         };
-        if !is_read_only(&self.request) {
+        if self.request.retry_safety() != RetrySafety::ReadOnly {
             return response.await;
         }
         let timed_out = async {
@@ -302,17 +300,14 @@ impl Retry {
     fn should_retry(&self, rejection: Rejection) -> bool {
         let shard = &self.service.shard;
         let is_safe = match (&self.request, rejection) {
+            // The retry log has not applied the action.
             (Request::Share(..), Rejection::CoordinatorLoading | Rejection::Overloaded) => true,
-            // After a timeout or a leader change, the action may have been applied despite the error.
-            (Request::Share(_, action), _) => {
-                action.is_idempotent()
-                    && (is_retriable(rejection) || rejection == Rejection::RequestTimedOut)
-            }
-            // Repeating an action of a client has no further effect.
+            // After a timeout or a leader change, the request may have been applied despite the error.
+            _ if self.request.retry_safety() == RetrySafety::Never => false,
+            (Request::Share(..), Rejection::RequestTimedOut) => true,
             (Request::Object(..), Rejection::RequestTimedOut | Rejection::CatalogUnavailable) => {
                 true
             }
-            // A coordinator recognizes a repeated request.
             (Request::Transaction(..), _) => rejection.is_retriable(),
             _ => is_retriable(rejection),
         };
@@ -353,51 +348,6 @@ pub fn is_retriable(rejection: Rejection) -> bool {
             | Rejection::CoordinatorLoading
             | Rejection::CoordinatorUnavailable
     )
-}
-
-/// Whether a request has no side effects.
-fn is_read_only(request: &Request) -> bool {
-    match request {
-        Request::Fetch(_)
-        | Request::FindOffset(_)
-        | Request::FindEpochEnd(_)
-        | Request::FindRecords(_)
-        | Request::DescribePartition(_)
-        | Request::DescribeReplicas(_)
-        | Request::ReferenceBounds(_)
-        | Request::Query(..) => true,
-        Request::Object(_, action) => {
-            matches!(**action, ObjectAction::Find(_) | ObjectAction::List(_))
-        }
-        Request::Group(group) => matches!(
-            group.action,
-            GroupAction::Describe
-                | GroupAction::DescribeProgress
-                | GroupAction::ListAfter(_)
-                | GroupAction::ListAll
-                | GroupAction::FetchOffsets(_)
-        ),
-        Request::ShareFetch(fetch) => fetch.lease.is_none(),
-        Request::Share(_, action) => {
-            matches!(
-                action,
-                ShareAction::Describe
-                    | ShareAction::ListPaused(..)
-                    | ShareAction::Inspect(_)
-                    | ShareAction::FindCopies(_)
-                    | ShareAction::FindRedriven(_)
-                    | ShareAction::FindRedrivable(_)
-            )
-        }
-        Request::Transaction(_, request) => matches!(
-            request.action,
-            TransactionAction::Describe | TransactionAction::List(_)
-        ),
-        Request::Publish(_)
-        | Request::Publishes(..)
-        | Request::DeleteRecords(..)
-        | Request::Marker(..) => false,
-    }
 }
 
 /// Calls `send` for each item, with at most `limit` responses outstanding, and returns the responses

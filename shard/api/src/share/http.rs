@@ -365,7 +365,7 @@ pub(crate) async fn skip_key(
             ..service.partitions().require(&body.topic, index)?
         };
         let key = key.clone().map(Into::into);
-        let skipped = service.share_groups().call(log, Skip { key, offset });
+        let skipped = service.share_groups().call(log, Skip(key, offset));
         match skipped.await {
             Err(Rejection::NotPaused) => {}
             skipped => return Ok(skip_response(index, skipped?)),

@@ -14,11 +14,12 @@ use std::time::Duration;
 
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::Image;
+use corelog_engine::operation::Operation;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, Response};
 use corelog_engine::share::{
     DescribeShare, Holder, Outcome, RECEIPT_BYTES, Receipt, RecheckSources, ResetShare, Settle,
-    Settled, Settlement, ShareAction, ShareOperation, ShareResponse, ShareStatus,
+    Settled, Settlement, ShareAction, ShareResponse, ShareStatus,
 };
 use corelog_runtime::sleep;
 use corelog_runtime::tenants::consume_budget;
@@ -46,7 +47,7 @@ impl Service {
 
 impl ShareGroups<'_> {
     /// Performs an operation on the leader of a retry log.
-    pub fn call<O: ShareOperation>(
+    pub fn call<O: Operation<Action = ShareAction>>(
         self,
         log: PartitionId,
         operation: O,
@@ -57,11 +58,11 @@ impl ShareGroups<'_> {
             .authorize_share_action(log.topic, &action)
             .map(|()| {
                 let entry = match &action {
-                    ShareAction::Skip(_) | ShareAction::SkipAt(..) => Some(
+                    ShareAction::Skip(..) => Some(
                         self.service
                             .begin_audit("skip_message", self.audit_log_name(log)),
                     ),
-                    ShareAction::Reset(_) => Some(
+                    ShareAction::ResetShare(_) => Some(
                         self.service
                             .begin_audit("reset_offsets", self.audit_log_name(log)),
                     ),
@@ -82,7 +83,7 @@ impl ShareGroups<'_> {
             };
             if let Some(mut entry) = entry {
                 // The offset identifies the message without revealing its key.
-                if let Ok(ShareResponse::Skipped(offset)) = &response {
+                if let Ok(ShareResponse::Skip(offset)) = &response {
                     entry.resource += &format!(" offset {offset}");
                 }
                 entry.finish(response.as_ref().err().copied());
@@ -92,7 +93,7 @@ impl ShareGroups<'_> {
     }
 
     /// Performs operations concurrently and returns their results in order.
-    pub async fn call_each<O: ShareOperation>(
+    pub async fn call_each<O: Operation<Action = ShareAction>>(
         self,
         operations: impl IntoIterator<Item = (PartitionId, O)>,
     ) -> Vec<Result<O::Response, Rejection>> {
@@ -273,7 +274,7 @@ impl ShareGroups<'_> {
             self.service.topics().partition_ids(topic),
             |log| {
                 let origin = Origin::Broker(self.service.principal().tenant_id);
-                let request = Request::Share(log, ShareAction::Describe);
+                let request = Request::Share(log, ShareAction::DescribeShare);
                 let sent = self
                     .service
                     .across_cluster()

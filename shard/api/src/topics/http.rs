@@ -11,7 +11,7 @@ use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{LogId, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::settings::SettingDescription;
 use corelog_engine::metadata::{Replica, Topic, Votes};
-use corelog_engine::operation::DescribeReplicas;
+use corelog_engine::operation::{DescribeReplicas, ToLeader};
 use corelog_engine::partition::query::{DescribeConflict, DescribeHotKeys};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::tenant::{Action, TopicAccess};
@@ -214,7 +214,7 @@ pub(crate) async fn describe_topic(
     let hot_keys = context
         .service
         .partitions()
-        .call_each(queried.iter().map(|id| Ok(DescribeHotKeys(*id))));
+        .call_each(queried.iter().map(|id| Ok(ToLeader(*id, DescribeHotKeys))));
     let checked = if info.placement.is_some() {
         &partitions[..]
     } else {
@@ -223,7 +223,7 @@ pub(crate) async fn describe_topic(
     let conflicts = context
         .service
         .partitions()
-        .call_each(checked.iter().map(|id| Ok(DescribeConflict(*id))));
+        .call_each(checked.iter().map(|id| Ok(ToLeader(*id, DescribeConflict))));
     let ((described, responses), (hot_keys, conflicts)) =
         zip(zip(described, match_offsets), zip(hot_keys, conflicts)).await;
     if let Some(placement) = &mut info.placement {

@@ -10,10 +10,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::{Offset, PartitionId, Producer, TopicId};
 use corelog_engine::metadata::slots::KeyRouting;
-use corelog_engine::operation::DescribeGroup;
+use corelog_engine::operation::ToLeader;
 use corelog_engine::partition::query::DescribeOpenTransactions;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Commit, OffsetToCommit};
+use corelog_engine::request::{Commit, DescribeGroup, OffsetToCommit};
 use corelog_engine::tenant::{GroupAccess, TopicAccess, TransactionAccess};
 use corelog_engine::transaction::{
     OpenTransaction, Outcome, Protocol, TransactionDescription, TransactionRef,
@@ -409,7 +409,7 @@ async fn open_transactions(
 ) -> Result<Vec<(OpenTransaction, Option<TransactionOwner>)>, Problem> {
     let mut open = service
         .partitions()
-        .call(DescribeOpenTransactions(partition))
+        .call(ToLeader(partition, DescribeOpenTransactions))
         .await?;
     if open.is_empty() {
         return Ok(Vec::new());
@@ -419,7 +419,7 @@ async fn open_transactions(
     // A transaction that has ended meanwhile must not be reported as hanging.
     let remaining = service
         .partitions()
-        .call(DescribeOpenTransactions(partition))
+        .call(ToLeader(partition, DescribeOpenTransactions))
         .await?;
     let remaining = BTreeMap::from_iter(remaining.iter().map(|open| (open.first_offset, open)));
     open.retain(|transaction| remaining.get(&transaction.first_offset) == Some(&transaction));

@@ -11,16 +11,15 @@ use corelog_engine::controller;
 use corelog_engine::group::Pattern;
 use corelog_engine::ids::{PartitionId, Producer, ProducerId};
 use corelog_engine::metadata::Image;
-use corelog_engine::operation::PartitionResults;
+use corelog_engine::operation::Operation;
 use corelog_engine::quota::Rate;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::request::Commit;
+use corelog_engine::request::{Commit, PartitionResults};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess, TransactionAccess};
 use corelog_engine::transaction::{
     self, AddParticipants, DescribeTransaction, EndTransaction, InitProducer, LISTED_MAX,
-    ListTransactions, Marker, Outcome, Participant, Protocol, ToCoordinator,
-    TransactionDescription, TransactionOperation, TransactionRef, TransactionState,
-    TransactionalCommit, WriteMarker,
+    ListTransactions, Marker, Outcome, Participant, Protocol, ToCoordinator, TransactionAction,
+    TransactionDescription, TransactionRef, TransactionState, TransactionalCommit, WriteMarker,
 };
 use corelog_net::operations::transactions::TransactionOwner;
 use corelog_runtime::tenants::{consume_budget, retain_yielding};
@@ -196,7 +195,7 @@ impl Transactions<'_> {
             producer,
             participants,
         };
-        self.call(coordinator, id, add).await
+        self.call(coordinator, id, add).await.map(drop)
     }
 
     /// Commits or aborts the producer's transaction, and returns the producer's identity for its next one.
@@ -430,7 +429,7 @@ impl Transactions<'_> {
     }
 
     /// Performs an operation on a coordinator, and reports partition errors as coordinator errors.
-    async fn call<O: TransactionOperation>(
+    async fn call<O: Operation<Action = TransactionAction>>(
         self,
         coordinator: PartitionId,
         id: &str,

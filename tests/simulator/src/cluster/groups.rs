@@ -13,8 +13,8 @@ use corelog_engine::ids::{Generation, Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::GroupType;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
-    Commit, GroupAction, GroupRequest, GroupResponse, Join, LeavingMember, MemberFence,
-    OffsetFetch, OffsetToCommit, Request, RequestId, Response, Sync,
+    Commit, GroupAction, GroupRequest, GroupResponse, Join, JoinOutcome, LeavingMember,
+    MemberFence, OffsetFetch, OffsetToCommit, Request, RequestId, Response, Sync, Synced,
 };
 use corelog_engine::tenant::Principal;
 use corelog_wire::consumer_protocol::{
@@ -460,7 +460,7 @@ impl World {
         match (expected, result) {
             (Abandoned, _) => Ok(()),
             (_, Err(rejection)) => self.check_group_error(group, expected, rejection, must_serve),
-            (&Commit(partition, number, reason), Ok(GroupResponse::Committed(parts))) => {
+            (&Commit(partition, number, reason), Ok(GroupResponse::Commit(parts))) => {
                 ensure(
                     parts.len() == 1 && parts[0].0 == partition,
                     "a commit response has a result for each partition",
@@ -477,7 +477,7 @@ impl World {
                     }
                 }
             }
-            (OffsetFetch(floors), Ok(GroupResponse::Offsets(offsets))) => {
+            (OffsetFetch(floors), Ok(GroupResponse::FetchOffsets(offsets))) => {
                 // A deposed coordinator may serve stale offsets until its lease expires.
                 if !is_intact || self.is_recently_deposed(pending) {
                     return Ok(());
@@ -495,7 +495,10 @@ impl World {
                 self.groups
                     .check_offsets(group, floors, &seen.collect(), is_deleted)
             }
-            (PendingGroupRequest::MemberHeartbeat(id), Ok(GroupResponse::MemberStatus(status))) => {
+            (
+                PendingGroupRequest::MemberHeartbeat(id),
+                Ok(GroupResponse::MemberHeartbeat(status)),
+            ) => {
                 let epoch = status.member_epoch.cast_unsigned();
                 if is_intact {
                     partitions_of(status.assignment.as_deref().unwrap_or_default()).try_for_each(
@@ -505,7 +508,7 @@ impl World {
                     Ok(())
                 }
             }
-            (Sync(fence), Ok(GroupResponse::Synced { assignment, .. }))
+            (Sync(fence), Ok(GroupResponse::Sync(Synced { assignment, .. })))
                 if has_member_epochs(group) =>
             {
                 let assignment = decode_assignment(assignment);
@@ -528,11 +531,11 @@ impl World {
                 }
                 Ok(())
             }
-            (Sync(fence), Ok(GroupResponse::Synced { .. })) => {
+            (Sync(fence), Ok(GroupResponse::Sync(_))) => {
                 self.groups.record_assignment(group, fence.generation.0);
                 Ok(())
             }
-            (Other, Ok(GroupResponse::Joined(joined)))
+            (Other, Ok(GroupResponse::Join(JoinOutcome::Joined(joined))))
                 if is_intact && self.plan.is_standalone() && !has_member_epochs(group) =>
             {
                 self.groups.record_join(
@@ -544,12 +547,7 @@ impl World {
             }
             (
                 Other,
-                Ok(
-                    GroupResponse::Joined(_)
-                    | GroupResponse::MemberIdRequired(_)
-                    | GroupResponse::Heartbeat
-                    | GroupResponse::Left(_),
-                ),
+                Ok(GroupResponse::Join(_) | GroupResponse::Heartbeat(()) | GroupResponse::Leave(_)),
             ) => Ok(()),
             _ => ensure(false, "the response type matches the request type", details),
         }
@@ -558,10 +556,10 @@ impl World {
     /// Records the protocol that a response reveals. Only a classic group has a leader.
     fn record_migration(&mut self, group: &str, response: &GroupResponse) {
         let (protocol, situation) = match response {
-            GroupResponse::MemberStatus(_) => {
+            GroupResponse::MemberHeartbeat(_) => {
                 (GroupProtocol::Consumer, "migration to a consumer group")
             }
-            GroupResponse::Joined(joined) if !joined.members.is_empty() => {
+            GroupResponse::Join(JoinOutcome::Joined(joined)) if !joined.members.is_empty() => {
                 (GroupProtocol::Classic, "migration to a classic group")
             }
             _ => return,
@@ -576,10 +574,10 @@ impl World {
     /// The partitions that a response assigns.
     fn assignment_in(&self, response: &GroupResponse) -> Vec<PartitionId> {
         match response {
-            GroupResponse::MemberStatus(status) => {
+            GroupResponse::MemberHeartbeat(status) => {
                 partitions_of(status.assignment.as_deref().unwrap_or_default()).collect()
             }
-            GroupResponse::Synced { assignment, .. } => {
+            GroupResponse::Sync(Synced { assignment, .. }) => {
                 let assignment = decode_assignment(assignment).unwrap_or_default();
                 assigned_partitions(&assignment)
                     .filter_map(|(topic, index)| self.partition_named(topic, index.cast_unsigned()))
@@ -653,7 +651,7 @@ impl World {
             _ => return member.on_error(Rejection::RequestTimedOut),
         };
         match response {
-            GroupResponse::Joined(joined) if is_awaited => {
+            GroupResponse::Join(JoinOutcome::Joined(joined)) if is_awaited => {
                 if member.fence.generation != Generation::ZERO && !member.fence.member_id.is_empty()
                 {
                     member.stale_fence = Some(member.fence.clone());
@@ -669,7 +667,7 @@ impl World {
                 member.fence.generation = joined.generation;
                 member.state = MemberState::Joined;
             }
-            GroupResponse::MemberStatus(status)
+            GroupResponse::MemberHeartbeat(status)
                 if is_awaited && !member.fence.member_id.is_empty() =>
             {
                 let epoch = Generation(status.member_epoch.cast_unsigned());
@@ -680,9 +678,11 @@ impl World {
                 member.owned = partitions_of(&status.assignment.unwrap_or_default()).collect();
                 member.state = MemberState::Stable;
             }
-            GroupResponse::MemberIdRequired(id) if is_awaited => member.fence.member_id = id,
-            GroupResponse::Synced { .. } => member.state = MemberState::Stable,
-            GroupResponse::Offsets(_) => member.served_at_us = self.now_us,
+            GroupResponse::Join(JoinOutcome::MemberIdRequired(id)) if is_awaited => {
+                member.fence.member_id = id
+            }
+            GroupResponse::Sync(_) => member.state = MemberState::Stable,
+            GroupResponse::FetchOffsets(_) => member.served_at_us = self.now_us,
             _ => {}
         }
     }

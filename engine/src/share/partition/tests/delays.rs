@@ -5,7 +5,7 @@ use super::*;
 /// The offset of each listed message, and the number of messages behind it.
 fn listed(world: &mut World) -> Vec<[u64; 2]> {
     let response = world.handle(ShareAction::ListPaused(Offset(0), 100));
-    let Ok(ShareResponse::Paused(keys)) = response else {
+    let Ok(ShareResponse::ListPaused(keys)) = response else {
         panic!("{response:?}")
     };
     keys.iter().map(|key| [key.offset.0, key.waiting]).collect()
@@ -24,8 +24,8 @@ fn delayed_message_with_successors_is_listed_and_can_be_skipped() {
         world.expect([]);
         world.fail_over();
         assert_eq!(listed(&mut world), [[0, 2]]);
-        let skipped = world.handle(ShareAction::Skip(key.clone()));
-        assert_eq!(skipped, Ok(ShareResponse::Skipped(Offset(0))));
+        let skipped = world.handle(ShareAction::Skip(key.clone(), None));
+        assert_eq!(skipped, Ok(ShareResponse::Skip(Offset(0))));
         assert_eq!(listed(&mut world), [[1, 1]]);
 
         world.sleep(6_000);
@@ -34,7 +34,7 @@ fn delayed_message_with_successors_is_listed_and_can_be_skipped() {
         world.publish("a");
         world.expect([]);
         assert_eq!(listed(&mut world)[0][0], 2);
-        world.handle(ShareAction::Skip(key)).unwrap();
+        world.handle(ShareAction::Skip(key, None)).unwrap();
         assert_eq!(world.drain(Outcome::Ack), [3]);
         assert_eq!(world.status().totals.skipped, 2);
     }
@@ -81,7 +81,7 @@ fn repeated_skip_keeps_a_delayed_message_that_blocks_nothing() {
     let mut world = World::new(Contract::PauseKey);
     world.publish_delayed([0, 5_000].map(|delay_ms| ("a".into(), delay_ms)));
     assert_eq!(world.drain(reject()), [0]);
-    assert_eq!(world.skip("a"), Ok(ShareResponse::Skipped(Offset(0))));
+    assert_eq!(world.skip("a"), Ok(ShareResponse::Skip(Offset(0))));
     assert_eq!(world.skip("a"), Err(Rejection::NotPaused));
     world.sleep(5_000);
     world.expect([1]);

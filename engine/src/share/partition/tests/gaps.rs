@@ -309,7 +309,7 @@ fn reset_keeps_a_copied_tombstone_in_its_place() {
         world.expect([]);
         (0..removed).for_each(|offset| world.compact(offset));
         world.sleep(world.settings.idle_ms);
-        world.handle(ShareAction::Reset(Offset(0))).unwrap();
+        world.handle(ShareAction::ResetShare(Offset(0))).unwrap();
         world.fail_over();
         assert_eq!(world.status().start_offset, Offset(0));
         assert_eq!(world.drain(Outcome::Ack), expected);
@@ -328,7 +328,7 @@ fn inspection_does_not_vouch_for_a_compacted_message() {
         offset: Offset::ZERO,
         key: None,
     };
-    let Ok(ShareResponse::Inspected(found)) = world.handle(ShareAction::Inspect(vec![message]))
+    let Ok(ShareResponse::Inspect(found)) = world.handle(ShareAction::Inspect(vec![message]))
     else {
         panic!("the inspection failed");
     };

@@ -85,7 +85,7 @@ impl Topic {
     /// The first blocked offset of each held key, and the partition and offset that it waits for.
     fn held(&mut self, index: usize) -> Vec<[u64; 3]> {
         let listed = self.partitions[index].handle(ShareAction::ListPaused(Offset(0), 100));
-        let Ok(ShareResponse::Paused(keys)) = listed else {
+        let Ok(ShareResponse::ListPaused(keys)) = listed else {
             panic!("{listed:?}")
         };
         let held = keys.iter().filter_map(|key| {
@@ -213,7 +213,9 @@ fn resets_check_the_sources_again() {
     topic.partitions[1].publish("ab");
     assert_eq!(topic.drain(1), [1]);
     let reset = |world: &mut World, offset| {
-        world.handle(ShareAction::Reset(Offset(offset))).unwrap();
+        world
+            .handle(ShareAction::ResetShare(Offset(offset)))
+            .unwrap();
     };
     reset(&mut topic.partitions[0], 1);
     assert_eq!(topic.drain(1), [0]);
@@ -264,7 +266,7 @@ fn reset_of_a_source_holds_released_keys_again() {
         let first = topic.partitions[1].fetch(1);
         topic.partitions[1].settle(&first, Outcome::Ack);
 
-        let reset = ShareAction::Reset(Offset(0));
+        let reset = ShareAction::ResetShare(Offset(0));
         topic.partitions[0].handle(reset).unwrap();
         topic.partitions[1]
             .handle(ShareAction::RecheckSources)
@@ -307,13 +309,13 @@ fn tombstone_that_a_reset_keeps_waits_for_the_replay_of_its_source() {
         added.fail_over();
         // The replay of the source makes the added partition check its keys.
         topic.partitions[0]
-            .handle(ShareAction::Reset(Offset(0)))
+            .handle(ShareAction::ResetShare(Offset(0)))
             .unwrap();
         let replayed = topic.partitions[0].expect([0]);
         assert!(topic.drain(1).is_empty());
 
         topic.partitions[1]
-            .handle(ShareAction::Reset(Offset(0)))
+            .handle(ShareAction::ResetShare(Offset(0)))
             .unwrap();
         assert!(topic.drain(1).is_empty());
         topic.partitions[0].settle(&replayed, Outcome::Ack);

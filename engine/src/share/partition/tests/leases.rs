@@ -222,7 +222,7 @@ fn consumer_group_dead_letters_an_offset_once() {
         };
         assert_eq!(
             world.handle(ShareAction::DeadLetter(failure)),
-            expected.map(|settled| ShareResponse::Settled(vec![Ok(settled)]))
+            expected.map(ShareResponse::DeadLetter)
         );
         world.run();
         world.fail_over();

@@ -328,7 +328,7 @@ fn pending_dead_letter_holds_only_its_own_payload() {
     let ranges = (0..3).map(|offset| (Offset(offset), Offset(offset + 1)));
     let response = world.handle(ShareAction::FindHeld(ranges.collect()));
     assert!(
-        matches!(&response, Ok(ShareResponse::Held(held)) if *held == [false, true, false]),
+        matches!(&response, Ok(ShareResponse::FindHeld(held)) if *held == [false, true, false]),
         "{response:?}"
     );
 }

@@ -10,6 +10,8 @@ mod gaps;
 mod growth;
 mod delays;
 
+use alloc::vec;
+
 use self::world::*;
 use super::*;
 use crate::share::{

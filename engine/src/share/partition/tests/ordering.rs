@@ -42,7 +42,8 @@ fn pause_ends_with_a_redrive_or_a_skip() {
         world.policy.attempts_max = 2;
         world.publish("aaa");
         assert_eq!(world.drain(reject()), [0]);
-        let Ok(ShareResponse::Paused(keys)) = world.handle(ShareAction::ListPaused(Offset(0), 10))
+        let Ok(ShareResponse::ListPaused(keys)) =
+            world.handle(ShareAction::ListPaused(Offset(0), 10))
         else {
             panic!()
         };
@@ -64,7 +65,7 @@ fn pause_ends_with_a_redrive_or_a_skip() {
 
         assert_eq!(world.drain(reject()), [1]);
         assert_eq!(world.skip("b"), Err(Rejection::NotPaused));
-        assert_eq!(world.skip("a"), Ok(ShareResponse::Skipped(Offset(1))));
+        assert_eq!(world.skip("a"), Ok(ShareResponse::Skip(Offset(1))));
         world.start_redrive();
         world.sleep(100);
         assert_eq!(world.drain(Outcome::Ack), [2]);
@@ -140,7 +141,7 @@ fn reset_voids_receipts_retries_and_pauses_but_keeps_dead_letters() {
     let [_, a, b, c] = world.expect([0, 1, 2, 3]);
     world.settle([&a], reject());
     world.settle([&b], release());
-    world.handle(ShareAction::Reset(Offset(1))).unwrap();
+    world.handle(ShareAction::ResetShare(Offset(1))).unwrap();
     world.fail_over();
     assert_eq!(
         world.expect([1, 2, 3]).map(|delivery| delivery.attempt),

@@ -211,7 +211,10 @@ impl Workload {
         )
         .pop();
         if let Some(paused) = paused
-            && self.world.handle(ShareAction::Skip(paused.key)).is_ok()
+            && self
+                .world
+                .handle(ShareAction::Skip(paused.key, None))
+                .is_ok()
         {
             assert!(self.unfinished.remove(&paused.offset.0));
         }
@@ -379,7 +382,7 @@ fn corrupt_entries_with_valid_checksums_do_not_panic() {
         world
             .handle(ShareAction::ListPaused(Offset::ZERO, 100))
             .unwrap();
-        world.handle(ShareAction::Reset(Offset(20))).unwrap();
+        world.handle(ShareAction::ResetShare(Offset(20))).unwrap();
     }
 }
 

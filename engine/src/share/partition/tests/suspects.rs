@@ -25,7 +25,7 @@ fn reserve_with_id(world: &mut World, topic: u8, worker: Option<WorkerId>) -> (W
         duration_ms: 5_000,
     });
     match world.handle(ShareAction::Reserve(claimant, reservation)) {
-        Ok(ShareResponse::Reserved(state, id)) => (state, id),
+        Ok(ShareResponse::Reserve((state, id))) => (state, id),
         other => panic!("{other:?}"),
     }
 }
@@ -72,7 +72,7 @@ fn respond_all(world: &mut World, respond: impl Fn(u32) -> Option<ShareResponse>
 }
 
 fn idle(log: u32) -> Option<ShareResponse> {
-    Some(ShareResponse::Reserved(WorkerState::Idle, log.into()))
+    Some(ShareResponse::Reserve((WorkerState::Idle, log.into())))
 }
 
 #[test]
@@ -237,7 +237,7 @@ fn reservation_that_was_lost_during_a_lease_has_a_new_id() {
 
 #[test]
 fn expiry_counts_only_if_every_log_kept_its_reservation() {
-    let recreated = Some(ShareResponse::Reserved(WorkerState::Idle, 99));
+    let recreated = Some(ShareResponse::Reserve((WorkerState::Idle, 99)));
     for (response, dead_letters) in [(idle(1), 1), (recreated, 0), (None, 0)] {
         let mut world = with_suspect(3);
         respond_all(&mut world, idle);
@@ -306,7 +306,7 @@ fn slow_round_makes_a_worker_ready_and_lengthens_its_reservations() {
 fn only_busy_logs_are_asked_until_the_worker_has_settled() {
     let mut world = with_suspect(100);
     let busy = |log| match log {
-        7 => Some(ShareResponse::Reserved(WorkerState::Busy, 7)),
+        7 => Some(ShareResponse::Reserve((WorkerState::Busy, 7))),
         _ => idle(log),
     };
     assert_eq!(respond_all(&mut world, busy), 100);

@@ -558,7 +558,7 @@ impl World {
 
     pub fn submit(&mut self, settlements: Vec<Settlement>) -> Vec<Result<Settled, Rejection>> {
         match self.handle(ShareAction::Settle(settlements)) {
-            Ok(ShareResponse::Settled(results)) => results,
+            Ok(ShareResponse::Settle(results)) => results,
             other => panic!("{other:?}"),
         }
     }
@@ -598,7 +598,10 @@ impl World {
     }
 
     pub fn skip(&mut self, key: &str) -> Result<ShareResponse, Rejection> {
-        self.handle(ShareAction::Skip(Some(key.as_bytes().to_vec().into())))
+        self.handle(ShareAction::Skip(
+            Some(key.as_bytes().to_vec().into()),
+            None,
+        ))
     }
 
     /// Replaces any earlier redrive with one of all dead letters.

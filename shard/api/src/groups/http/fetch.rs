@@ -8,9 +8,8 @@ use std::time::Duration;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::limits::SESSION_TIMEOUT_MS;
 use corelog_engine::metadata::Topic;
-use corelog_engine::operation::Heartbeat;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{MemberFence, OffsetFetch, Sync};
+use corelog_engine::request::{Heartbeat, MemberFence, OffsetFetch, Sync};
 use corelog_engine::time::Monotonic;
 use corelog_net::http::fetch::{
     FetchFrom, FetchRequest, FetchStart, PlannedFetch, TopicPartition, plan_fetch, validate_fetch,

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::{GroupType, Isolation};
-use corelog_engine::operation::DescribeGroup;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{
-    Commit, FindOffset, FoundOffset, OffsetFetch, OffsetToCommit, PartitionDescription,
+    Commit, DescribeGroup, FindOffset, FoundOffset, OffsetFetch, OffsetToCommit,
+    PartitionDescription,
 };
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::http::offsets::{commit_response, validate_commit};

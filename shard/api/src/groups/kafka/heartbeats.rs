@@ -2,8 +2,8 @@
 
 use corelog_engine::group::{MemberHeartbeat, MemberStatus};
 use corelog_engine::metadata::GroupType;
-use corelog_engine::operation::DescribeGroup;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::request::DescribeGroup;
 use corelog_engine::share::SubscriptionKind;
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::kafka::group_heartbeats::{

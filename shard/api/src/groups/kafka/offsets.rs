@@ -3,9 +3,8 @@
 use corelog_engine::catalog::TopicRef;
 use corelog_engine::ids::PartitionId;
 use corelog_engine::limits::OFFSET_METADATA_BYTES_MAX;
-use corelog_engine::operation::DescribeGroup;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{CommittedOffset, OffsetFetch};
+use corelog_engine::request::{CommittedOffset, DescribeGroup, OffsetFetch};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::kafka::group_offsets::{
     CommitPlan, OffsetFetchPlan, OffsetFetchTopics, commit_error_response, committed_topics,

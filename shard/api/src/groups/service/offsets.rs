@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
 use corelog_engine::metadata::Topic;
-use corelog_engine::operation::{GroupOperation, PartitionResults};
+use corelog_engine::operation::Operation;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Commit, CommittedOffset, OffsetFetch};
+use corelog_engine::request::{Commit, CommittedOffset, OffsetFetch, PartitionResults};
 use corelog_engine::tenant::GroupAccess;
 use corelog_net::operations::groups::check_within_log;
 use futures_lite::future::zip;

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::GroupType;
-use corelog_engine::operation::{DescribeGroup, DescribePartition};
+use corelog_engine::operation::DescribePartition;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::request::GroupState;
+use corelog_engine::request::{DescribeGroup, GroupState};
 use corelog_engine::share::{Contract, DescribeShare, ShareStatus, SubscriptionKind};
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::kafka::group_heartbeats::{coordinator_error, require_type};

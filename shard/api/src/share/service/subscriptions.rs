@@ -12,9 +12,8 @@ use std::collections::BTreeMap;
 use corelog_engine::controller::{self, SubscriptionRequest, TopicDefaults};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::{Image, OffsetQuery, Topic};
-use corelog_engine::operation::ClaimShareGroup;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::request::FindOffset;
+use corelog_engine::request::{ClaimShareGroup, FindOffset};
 use corelog_engine::share::SubscriptionKind;
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 

@@ -12,6 +12,7 @@ use corelog_engine::objects::{
     CATALOG_PARTITIONS, ListObjects, ObjectId, ObjectInfo, ObjectState, catalog_for, payload_path,
     payload_prefix,
 };
+use corelog_engine::operation::ToLeader;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::store::PATHS_MAX;
 use corelog_engine::tier::format::{Kind, Manifest, ObjectName, topic_prefix};
@@ -308,14 +309,13 @@ impl Check<'_> {
             return Ok(Vec::new());
         };
         let list = ListObjects {
-            catalog,
             after: after.map(u128::to_be_bytes),
         };
         Ok(self
             .service
             .with_routing(Routing::Cluster)
             .partitions()
-            .call(list)
+            .call(ToLeader(catalog, list))
             .await?)
     }
 

@@ -24,7 +24,7 @@ use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TenantId, TopicId
 use corelog_engine::limits::{BATCH_DECOMPRESSED_BYTES_MAX, TOPIC_PARTITIONS_MAX};
 use corelog_engine::metadata::{Image, Setting};
 use corelog_engine::objects::{AdoptObject, catalog_of, payload_path};
-use corelog_engine::operation::DescribePartition;
+use corelog_engine::operation::{DescribePartition, ToLeader};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tier::format::{
     Kind, Manifest, ObjectName, encode, restore_marker, topic_prefix,
@@ -675,8 +675,8 @@ impl Restore<'_> {
         }
         let catalog = self.service.shard.image(|image| catalog_of(image, id));
         for offset in [first].into_iter().chain((last != first).then_some(last)) {
+            let catalog = catalog.ok_or(Rejection::CatalogUnavailable)?;
             let adopt = AdoptObject {
-                catalog: catalog.ok_or(Rejection::CatalogUnavailable)?,
                 tenant: self.tenant,
                 partition,
                 offset: *offset,
@@ -686,7 +686,7 @@ impl Restore<'_> {
                 .service
                 .with_routing(Routing::Cluster)
                 .partitions()
-                .call(adopt)
+                .call(ToLeader(catalog, adopt))
                 .await;
             adopted.map_err(|rejection| match rejection {
             Rejection::PayloadMismatch => invalid(format!("payload {id} belongs to another tenant of this cluster; restore the topic into that tenant")),

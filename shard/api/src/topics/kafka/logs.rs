@@ -6,6 +6,7 @@ use std::path::Path;
 use corelog_engine::drive::DriveState;
 use corelog_engine::ids::PartitionId;
 use corelog_engine::metadata::topic_name::check_topic_name;
+use corelog_engine::operation::ToLeader;
 use corelog_engine::partition::query::{DescribeOpenTransactions, DescribeProducers};
 use corelog_engine::producer::ActiveProducer;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
@@ -131,7 +132,7 @@ pub(crate) async fn alter_directories(
     response
 }
 
-/// DescribeProducers (KIP-664). Queries the partitions sequentially to bound memory use.
+/// ToLeader(KIP-664, DescribeProducers). Queries the partitions sequentially to bound memory use.
 pub(crate) async fn describe_producers(
     call: &Call,
     request: DescribeProducersRequest,
@@ -181,8 +182,12 @@ async fn active_producers(
 ) -> Result<Vec<ProducerDescription>, Rejection> {
     call.reserve_read().await;
     let (active, open) = zip(
-        call.service.partitions().call(DescribeProducers(id)),
-        call.service.partitions().call(DescribeOpenTransactions(id)),
+        call.service
+            .partitions()
+            .call(ToLeader(id, DescribeProducers)),
+        call.service
+            .partitions()
+            .call(ToLeader(id, DescribeOpenTransactions)),
     )
     .await;
     let open = BTreeMap::from_iter(

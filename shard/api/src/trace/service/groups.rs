@@ -5,9 +5,10 @@ use std::ops::ControlFlow;
 
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::GroupType;
-use corelog_engine::operation::DescribeProgress;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::request::{CommittedOffset, GroupListing, GroupState, OffsetFetch};
+use corelog_engine::request::{
+    CommittedOffset, DescribeProgress, GroupListing, GroupState, OffsetFetch,
+};
 use corelog_engine::share::{RetryPolicy, SourcePosition, SubscriptionKind};
 use corelog_engine::tenant::{Action, GroupAccess};
 use corelog_engine::trace::Subject;

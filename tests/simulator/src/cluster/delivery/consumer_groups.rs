@@ -242,7 +242,8 @@ impl World {
             principal: Some(self.principal()),
             ..MemberHeartbeat::default()
         }));
-        let GroupResponse::MemberStatus(status) = self.ask_coordinator(member, heartbeat)? else {
+        let GroupResponse::MemberHeartbeat(status) = self.ask_coordinator(member, heartbeat)?
+        else {
             return Err(Interruption::FailedRequest);
         };
         member.epoch = status.member_epoch;
@@ -308,7 +309,7 @@ impl World {
             is_reset: false,
         });
         match self.ask_coordinator(member, commit)? {
-            GroupResponse::Committed(parts) if parts.iter().all(|(_, result)| result.is_ok()) => {
+            GroupResponse::Commit(parts) if parts.iter().all(|(_, result)| result.is_ok()) => {
                 Ok(end)
             }
             _ => Err(Interruption::FailedRequest),
@@ -325,7 +326,8 @@ impl World {
             partitions: Some(vec![id]),
             requires_stable: false,
         });
-        let GroupResponse::Offsets(offsets) = self.ask_coordinator(member, fetch_offsets)? else {
+        let GroupResponse::FetchOffsets(offsets) = self.ask_coordinator(member, fetch_offsets)?
+        else {
             return Err(Interruption::FailedRequest);
         };
         let stored = offsets.first();

@@ -68,7 +68,12 @@ impl World {
             }
         } else {
             self.change_redrive(log.topic);
-            self.send_action(client, (log, route), ShareAction::Describe, Purpose::Other);
+            self.send_action(
+                client,
+                (log, route),
+                ShareAction::DescribeShare,
+                Purpose::Other,
+            );
             if plan.policy.order != Order::Unordered {
                 self.send_action(
                     client,
@@ -281,7 +286,7 @@ impl World {
         self.send_action(
             client,
             (log, route),
-            ShareAction::Reset(Offset(offset)),
+            ShareAction::ResetShare(Offset(offset)),
             purpose,
         );
     }
@@ -305,10 +310,7 @@ impl World {
             Order::Partition => None,
         };
         let key_bytes = key.clone().map(|key| key.into_bytes().into());
-        let action = match expected {
-            Some(offset) => ShareAction::SkipAt(key_bytes, offset),
-            None => ShareAction::Skip(key_bytes),
-        };
+        let action = ShareAction::Skip(key_bytes, expected);
         let id = self.send_action(client, (log, route), action, Purpose::Skip);
         let skip = Skip {
             span: Span::open(self.now_us),
@@ -438,15 +440,15 @@ impl World {
                 history.skips.remove(&id.0);
             }
             (_, Ok(Response::Share(response))) => match &**response {
-                ShareResponse::Skipped(offset) => {
+                ShareResponse::Skip(offset) => {
                     self.trace.cover("skip");
                     history
                         .skips
                         .entry(id.0)
                         .and_modify(|skip| (skip.span, skip.offset) = (span, Some(offset.get())));
                 }
-                ShareResponse::Paused(paused) => observed.paused.clone_from(paused),
-                ShareResponse::Status(status) => self.record_status(pending, span, status),
+                ShareResponse::ListPaused(paused) => observed.paused.clone_from(paused),
+                ShareResponse::DescribeShare(status) => self.record_status(pending, span, status),
                 _ => {}
             },
             _ => {}

@@ -301,7 +301,7 @@ impl World {
         for (number, range) in ranges.iter().enumerate() {
             let result = match result {
                 Ok(Response::Share(response)) => match &**response {
-                    ShareResponse::Settled(results) => results[number],
+                    ShareResponse::Settle(results) => results[number],
                     other => unreachable!("unexpected response {other:?}"),
                 },
                 Ok(other) => unreachable!("unexpected response {other:?}"),

@@ -91,7 +91,7 @@ impl World {
             }
             (
                 ObjectRequest::Open(target, has_digest),
-                Ok(Response::Object(ObjectResponse::Opened(session))),
+                Ok(Response::Object(ObjectResponse::Open(session))),
             ) => {
                 self.on_session(pending.client, target.topic, session, *has_digest);
                 Ok(())

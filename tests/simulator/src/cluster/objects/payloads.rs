@@ -10,7 +10,7 @@ use corelog_engine::objects::{
     CATALOG_PARTITIONS, FindObject, FinishUpload, ObjectId, OpenUpload, PayloadRef, Session,
     catalog_for, catalog_of, payload_path,
 };
-use corelog_engine::operation::PartitionOperation;
+use corelog_engine::operation::{PartitionOperation, ToLeader};
 use corelog_engine::store::StoreRequest;
 
 use super::{DELIVERED_REFERENCES, LOG_REFERENCES, ObjectRequest};
@@ -64,14 +64,14 @@ impl World {
         if self.rng.one_in(6) {
             let index = self.rng.below(payloads.references.len() as u64) as usize;
             let (partition, offset, reference) = payloads.references.get(index)?.clone();
+            let catalog = catalog_of(image, reference.id)?;
             let find = FindObject {
-                catalog: catalog_of(image, reference.id)?,
                 topic: partition.topic,
                 reference: reference.clone(),
             };
             let purpose = ObjectRequest::Find(partition, offset, reference);
             return self
-                .send_object_request(client, find.into_request(), purpose)
+                .send_object_request(client, ToLeader(catalog, find).into_request(), purpose)
                 .map(drop);
         }
         let targets = self.tenant_partitions();
@@ -84,8 +84,8 @@ impl World {
             .below(image.objects_topic()?.partition_count().into());
         let nonce = self.rng.below(1 << 40) * u64::from(CATALOG_PARTITIONS) + partition;
         let has_digest = !self.rng.one_in(4);
+        let catalog = catalog_for(image, nonce)?;
         let open = OpenUpload {
-            catalog: catalog_for(image, nonce)?,
             topic: target.topic,
             size: if has_digest {
                 CONTENT.len() as u64
@@ -97,7 +97,7 @@ impl World {
             nonce,
         };
         let purpose = ObjectRequest::Open(target, has_digest);
-        self.send_object_request(client, open.into_request(), purpose)
+        self.send_object_request(client, ToLeader(catalog, open).into_request(), purpose)
             .map(drop)
     }
 
@@ -138,12 +138,12 @@ impl World {
         if has_digest {
             payloads.unused.push(index);
         } else if is_prompt && let Some(catalog) = catalog_of(&self.consensus.image, reference.id) {
-            let finish = FinishUpload {
-                catalog,
-                topic,
-                reference,
-            };
-            self.send_object_request(client, finish.into_request(), ObjectRequest::Finish(index));
+            let finish = FinishUpload { topic, reference };
+            self.send_object_request(
+                client,
+                ToLeader(catalog, finish).into_request(),
+                ObjectRequest::Finish(index),
+            );
         }
     }
 

@@ -289,7 +289,7 @@ impl Queue {
             Some(Response::Share(response)) => Ok(*response),
             _ => world
                 .expect(false, "the retry log responds")
-                .map(|()| ShareResponse::Done),
+                .map(|()| ShareResponse::EndSession(())),
         }
     }
 
@@ -306,7 +306,7 @@ impl Queue {
             outcome,
         };
         match self.act(world, ShareAction::Settle(vec![settlement]))? {
-            ShareResponse::Settled(results) => Ok(results[0]),
+            ShareResponse::Settle(results) => Ok(results[0]),
             other => unreachable!("unexpected response {other:?}"),
         }
     }
@@ -332,16 +332,16 @@ impl Queue {
     }
 
     fn dead_lettered(self, world: &mut World) -> Result<u64, Violation> {
-        match self.act(world, ShareAction::Describe)? {
-            ShareResponse::Status(status) => Ok(status.totals.dead_lettered),
+        match self.act(world, ShareAction::DescribeShare)? {
+            ShareResponse::DescribeShare(status) => Ok(status.totals.dead_lettered),
             other => unreachable!("unexpected response {other:?}"),
         }
     }
 
     /// The number of messages that the group reports as lost.
     fn expired(self, world: &mut World) -> Result<u64, Violation> {
-        match self.act(world, ShareAction::Describe)? {
-            ShareResponse::Status(status) => Ok(status.totals.expired),
+        match self.act(world, ShareAction::DescribeShare)? {
+            ShareResponse::DescribeShare(status) => Ok(status.totals.expired),
             other => unreachable!("unexpected response {other:?}"),
         }
     }
@@ -482,7 +482,7 @@ fn tombstone_behind_retry(world: &mut World, variant: u64) -> CheckResult {
     world.run_for_ms(15_000)?;
     let is_reset = variant == 2;
     if is_reset {
-        queue.act(world, ShareAction::Reset(Offset::ZERO))?;
+        queue.act(world, ShareAction::ResetShare(Offset::ZERO))?;
     }
     let delivered = queue.process(world)?.concat();
     let is_delivered = if is_reset {

@@ -224,7 +224,7 @@ fn is_member_error(rejection: Rejection) -> bool {
 /// The error of a request, or of its only partition.
 fn rejection_of(result: &RequestResult) -> Option<Rejection> {
     match result {
-        Ok(Response::Group(GroupResponse::Committed(parts))) => parts.first()?.1.err(),
+        Ok(Response::Group(GroupResponse::Commit(parts))) => parts.first()?.1.err(),
         other => other.as_ref().err().copied(),
     }
 }
@@ -354,7 +354,9 @@ impl World {
         match (request.purpose, result) {
             (
                 Purpose::Init(process) | Purpose::End(process, ..),
-                Ok(Response::Transaction(TransactionResponse::Producer(producer))),
+                Ok(Response::Transaction(
+                    TransactionResponse::Init(producer) | TransactionResponse::End(producer),
+                )),
             ) => {
                 if let Purpose::End(_, index, outcome) = request.purpose {
                     transactions.observe(index, outcome, Evidence::Response)?;
@@ -374,14 +376,17 @@ impl World {
             (Purpose::Contradiction(index, outcome), _) => {
                 transactions.observe(index, outcome, Evidence::Response)
             }
-            (Purpose::Add, Ok(Response::Transaction(TransactionResponse::Added(_)))) => {
+            (Purpose::Add, Ok(Response::Transaction(TransactionResponse::Add(_)))) => {
                 ensure(!request.is_fenced, FENCING, details)
             }
-            (Purpose::Offsets(index, _), Ok(Response::Group(GroupResponse::Committed(_)))) => {
+            (Purpose::Offsets(index, _), Ok(Response::Group(GroupResponse::Commit(_)))) => {
                 transactions.all[index].has_offsets = true;
                 ensure(!request.is_fenced, FENCING, details)
             }
-            (Purpose::FetchOffsets(floor), Ok(Response::Group(GroupResponse::Offsets(all)))) => {
+            (
+                Purpose::FetchOffsets(floor),
+                Ok(Response::Group(GroupResponse::FetchOffsets(all))),
+            ) => {
                 let offset = all
                     .first()
                     .map_or(0, |stored| stored.offset.0.cast_unsigned());

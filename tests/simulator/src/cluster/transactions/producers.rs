@@ -6,14 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use corelog_engine::ids::{Offset, PartitionId, Producer, ProducerId};
-use corelog_engine::operation::PartitionOperation;
+use corelog_engine::operation::{self, PartitionOperation};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     Commit, GroupAction, MemberFence, OffsetToCommit, Request, RequestId, Response,
 };
 use corelog_engine::transaction::{
     AddParticipants, EndTransaction, InitProducer, Outcome, Participant, Protocol, ToCoordinator,
-    TransactionOperation, TransactionResponse, TransactionalCommit, coordinator_of,
+    TransactionAction, TransactionResponse, TransactionalCommit, coordinator_of,
 };
 
 use super::{
@@ -407,7 +407,7 @@ impl World {
     fn to_coordinator(
         &self,
         id: usize,
-        operation: impl TransactionOperation,
+        operation: impl operation::Operation<Action = TransactionAction>,
     ) -> Option<(PartitionId, Request)> {
         let request = ToCoordinator {
             coordinator: coordinator_of(&self.consensus.image, self.plan.tenant_id(), IDS[id])?,
@@ -552,7 +552,9 @@ impl World {
         }
         let process = self.running(client);
         let operation = process.steps.remove(index).map(|step| step.operation);
-        if let Ok(Response::Transaction(TransactionResponse::Producer(producer))) = result
+        if let Ok(Response::Transaction(
+            TransactionResponse::Init(producer) | TransactionResponse::End(producer),
+        )) = result
             && process.identity.replace(producer) != Some(producer)
         {
             process.sequences.clear();
