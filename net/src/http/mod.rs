@@ -71,7 +71,6 @@ pub mod tenants;
 pub mod users;
 pub mod acls;
 pub mod slots;
-pub mod store;
 
 #[cfg(test)]
 mod tests;
@@ -89,9 +88,7 @@ pub use messages::{BatchReadError, Message, MessageReader, NextBatch, PendingBat
 pub use openapi::openapi_response;
 pub use page::{Listed, PageBuilder};
 pub use problem::{PROBLEM_CONTENT_TYPE, Problem, RetainedRange};
-pub use publish_plan::{
-    MessageRejection, PlannedBatch, PlannedMessage, PublishContext, PublishPlan, plan_publish,
-};
+pub use publish_plan::{PlannedBatch, PlannedMessage, PublishContext, PublishPlan, plan_publish};
 pub use publish_response::publish_response;
 pub use response::{HttpResponse, health_response, metrics_response, options_response};
 pub use router::route;

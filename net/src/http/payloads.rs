@@ -18,7 +18,7 @@ use super::{HttpResponse, Problem};
 
 pub use crate::operations::payloads::{Direction, Grant, payload_too_large};
 pub use corelog_api::SIGNED_PATH_PREFIX;
-pub use corelog_api::payloads::{DownloadRequest, DownloadUrl, PayloadLink, UploadSession};
+pub use corelog_api::payloads::{DownloadRequest, PayloadLink};
 
 /// The size of an encoded [`Grant`] without its signature.
 const GRANT_BYTES: usize = 1 + 4 + 16 + 8 + 32 + 8;

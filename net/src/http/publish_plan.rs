@@ -23,7 +23,7 @@ use corelog_batch::{
 };
 use corelog_engine::ids::{PartitionIndex, Producer, Sequence};
 use corelog_engine::metadata::slots::KeyRouting;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::time::Wall;
 
 use super::body::{BytesFieldError, DecodedField, decode_bytes_field};
@@ -90,16 +90,7 @@ pub struct PlannedMessage {
     /// Whether the request supplied the id.
     pub has_explicit_id: bool,
     /// The error, if the message was rejected.
-    pub rejection: Option<MessageRejection>,
-}
-
-/// The reason a message was rejected before reaching the engine.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MessageRejection {
-    /// The error.
-    pub rejection: Rejection,
-    /// An explanation for the client.
-    pub detail: String,
+    pub rejection: Option<DetailedRejection>,
 }
 
 /// Builds the record batches for a publish request.
@@ -372,8 +363,8 @@ pub(super) fn decode_field<'f>(
 }
 
 /// Returns a rejection if the record's partition, key, size, delay or timestamp is invalid.
-fn check_record(record: &Record<'_>, context: &PublishContext) -> Option<MessageRejection> {
-    let rejection = |rejection, detail| Some(MessageRejection { rejection, detail });
+fn check_record(record: &Record<'_>, context: &PublishContext) -> Option<DetailedRejection> {
+    let rejection = |rejection, detail| Some(DetailedRejection { rejection, detail });
     if record.partition >= context.partitions.get() {
         return rejection(
             Rejection::UnknownTopicOrPartition,
@@ -455,9 +446,9 @@ impl PartitionWriter {
         producer: Option<Producer>,
         context: &PublishContext,
         batches: &mut Vec<PlannedBatch>,
-    ) -> Option<MessageRejection> {
+    ) -> Option<DetailedRejection> {
         if self.has_gap {
-            return Some(MessageRejection {
+            return Some(DetailedRejection {
                 rejection: Rejection::OutOfOrderSequence(None),
                 detail: "an earlier message for this partition was rejected".into(),
             });
@@ -552,14 +543,14 @@ fn batch_options(
 }
 
 /// Converts the error from appending a record to an empty batch.
-fn build_error_to_rejection(error: BuildError) -> MessageRejection {
+fn build_error_to_rejection(error: BuildError) -> DetailedRejection {
     let rejection = match error {
         BuildError::Timestamp { .. } => Rejection::InvalidTimestamp,
         BuildError::Full { .. } | BuildError::Empty | BuildError::Compress { .. } => {
             Rejection::MessageTooLarge
         }
     };
-    MessageRejection {
+    DetailedRejection {
         rejection,
         detail: error.to_string(),
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::operations::groups::JoiningClient;
 use bytes::Bytes;
 use corelog_engine::ids::Generation;
 use corelog_engine::rejection::Rejection;
@@ -24,17 +25,6 @@ const SYNC_PROTOCOL_MIN_VERSION: i16 = 5;
 /// First JoinGroup version that can instruct a rejoining static leader to skip assignment
 /// (KIP-814).
 const SKIP_ASSIGNMENT_MIN_VERSION: i16 = 9;
-
-/// Connection details of a joining client.
-#[derive(Clone, Debug)]
-pub struct JoiningClient {
-    /// The id to assign if the client is a new member.
-    pub new_member_id: String,
-    /// The client id from the request header.
-    pub client_id: String,
-    /// The client's address.
-    pub client_host: String,
-}
 
 fn owned_string(wire: &WireString) -> String {
     wire.as_str().to_owned()

@@ -8,6 +8,17 @@ use corelog_engine::rejection::{CommitBound, Rejection};
 use corelog_engine::request::Join;
 use corelog_wire::consumer_protocol::{decode_assignment, decode_subscription};
 
+/// Connection details of a joining client, shown in group descriptions, and the id to assign if it is a new member.
+#[derive(Clone, Debug)]
+pub struct JoiningClient {
+    /// A random member id.
+    pub new_member_id: String,
+    /// Kafka's client id or the `user-agent` header. May be empty.
+    pub client_id: String,
+    /// The client's address.
+    pub client_host: String,
+}
+
 /// The topics that a joining member subscribes to with its preferred protocol.
 ///
 /// # Errors

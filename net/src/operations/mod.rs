@@ -10,6 +10,7 @@ pub mod trace;
 pub mod transactions;
 pub mod schemas;
 
-pub use corelog_api::performance;
+// Only the HTTP API has these operations, so the service uses its types.
+pub use corelog_api::{performance, store};
 
 pub use page::{PagePosition, PositionPage};

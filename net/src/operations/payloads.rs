@@ -5,6 +5,8 @@ use corelog_engine::ids::TenantId;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use ring::digest;
 
+pub use corelog_api::payloads::{DownloadUrl, UploadSession};
+
 /// The direction of a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Direction {

@@ -10,7 +10,7 @@ use corelog_net::http::acls::{requested_acls, requested_filters};
 use corelog_net::http::dead_letters::validate_dead_letter;
 use corelog_net::http::deletion::validate_deletion;
 use corelog_net::http::fetch::{validate_fetch, validate_read};
-use corelog_net::http::group::{JoiningClient, validate_heartbeat, validate_join, validate_leave};
+use corelog_net::http::group::{validate_heartbeat, validate_join, validate_leave};
 use corelog_net::http::group_settings::ChangeGroupSettingsRequest;
 use corelog_net::http::limits::body_bytes_max;
 use corelog_net::http::offsets::validate_commit;
@@ -23,7 +23,6 @@ use corelog_net::http::reset::validate_reset;
 use corelog_net::http::search::validate_search;
 use corelog_net::http::share::{validate_ack, validate_extend, validate_nack};
 use corelog_net::http::single_message::MessageFormat;
-use corelog_net::http::store::{StoreCheckRequest, StoreRestoreRequest};
 use corelog_net::http::tenants::{validate_new_tenant, validate_quotas, validate_tenant_change};
 use corelog_net::http::topics::{ChangeTopicRequest, CreateTopicRequest, expected_tag};
 use corelog_net::http::trace::validate_trace;
@@ -32,6 +31,8 @@ use corelog_net::http::users::{ChangeUserRequest, CreateUserRequest};
 use corelog_net::http::{
     Problem, PublishContext, RequestHead, check_head, parse_body, plan_publish, route,
 };
+use corelog_net::operations::groups::JoiningClient;
+use corelog_net::operations::store::{StoreCheckRequest, StoreRestoreRequest};
 use corelog_wire::consumer_protocol::{
     decode_assignment, decode_subscription, encode_assignment, encode_subscription,
 };

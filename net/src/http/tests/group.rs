@@ -13,11 +13,12 @@ use serde_json::{Value, json};
 
 use super::super::Listed;
 use super::super::group::{
-    GroupEntry, JoiningClient, LogStats, PartitionLag, assign_as_leader, describe_group_response,
-    join_response, list_groups_response, validate_heartbeat, validate_join, validate_leave,
+    GroupEntry, LogStats, PartitionLag, assign_as_leader, describe_group_response, join_response,
+    list_groups_response, validate_heartbeat, validate_join, validate_leave,
 };
 use super::super::{Problem, parse_body};
 use super::json;
+use crate::operations::groups::JoiningClient;
 
 fn join(body: &str) -> Result<Join, Problem> {
     let client = JoiningClient {

@@ -7,7 +7,7 @@ use super::super::dead_letters::{DeadLetterQuery, validate_dead_letter};
 use super::super::deletion::validate_deletion;
 use super::super::drives::DriveChange;
 use super::super::fetch::{validate_fetch, validate_read};
-use super::super::group::{JoiningClient, validate_heartbeat, validate_join, validate_leave};
+use super::super::group::{validate_heartbeat, validate_join, validate_leave};
 use super::super::group_settings::ChangeGroupSettingsRequest;
 use super::super::limits::body_bytes_max;
 use super::super::offsets::validate_commit;
@@ -19,7 +19,6 @@ use super::super::redrives::validate_redrive;
 use super::super::reset::validate_reset;
 use super::super::search::validate_search;
 use super::super::share::{validate_ack, validate_extend, validate_nack};
-use super::super::store::{AbortRestoreRequest, StoreCheckRequest, StoreRestoreRequest};
 use super::super::tenants::{validate_new_tenant, validate_quotas, validate_tenant_change};
 use super::super::topics::{ChangeTopicRequest, CreateTopicRequest};
 use super::super::trace::validate_trace;
@@ -27,6 +26,8 @@ use super::super::transactions::validate_transaction;
 use super::super::users::{ChangeUserRequest, CreateUserRequest};
 use super::super::{Problem, ROUTES, Route, parse_body, plan_publish, route};
 use super::context;
+use crate::operations::groups::JoiningClient;
+use crate::operations::store::{AbortRestoreRequest, StoreCheckRequest, StoreRestoreRequest};
 
 const REFERENCE: &str = include_str!("../../../../docs/http.md");
 

@@ -14,9 +14,8 @@ use super::{Cluster, text};
 use crate::kafka::Addressing;
 use crate::kafka::cluster::{coordinator_entry, find_coordinator};
 use crate::kafka::group_offsets::{CommitPlan, offset_fetch_plans, offset_fetch_response};
-use crate::kafka::groups::{
-    JoiningClient, join_request, join_response, leave_response, leaving_members,
-};
+use crate::kafka::groups::{join_request, join_response, leave_response, leaving_members};
+use crate::operations::groups::JoiningClient;
 
 fn joining_client() -> JoiningClient {
     JoiningClient {

@@ -16,13 +16,14 @@ use corelog_engine::request::{
     GroupListing, GroupState, Heartbeat, Joined, Leave, LeavingMember, MemberFence, Sync,
 };
 use corelog_net::http::group::{
-    GroupEntry, JoiningClient, WithheldView, assign_as_leader, describe_group_response,
-    join_response, list_groups_response, subscribed_topics, validate_heartbeat, validate_join,
-    validate_leave, withheld_view,
+    GroupEntry, WithheldView, assign_as_leader, describe_group_response, join_response,
+    list_groups_response, subscribed_topics, validate_heartbeat, validate_join, validate_leave,
+    withheld_view,
 };
 use corelog_net::http::group_settings::{ChangeGroupSettingsRequest, group_settings_response};
 use corelog_net::http::limits::ENTRY_BYTES;
 use corelog_net::http::{HttpResponse, Page, PageBuilder, Problem};
+use corelog_net::operations::groups::JoiningClient;
 use corelog_runtime::tenants::consume_budget;
 use corelog_wire::consumer_protocol::{Assignment, decode_assignment};
 use hyper::header::USER_AGENT;

@@ -8,8 +8,9 @@ use std::ops::ControlFlow;
 use corelog_engine::operation::GroupOperation;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupListing, Heartbeat, Leave};
-use corelog_net::kafka::groups::{self, GroupFilter, JoiningClient, group_error_code, result_code};
+use corelog_net::kafka::groups::{self, GroupFilter, group_error_code, result_code};
 use corelog_net::kafka::unique_by;
+use corelog_net::operations::groups::JoiningClient;
 use corelog_runtime::tenants::collect_yielding;
 use corelog_wire::{
     DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse, DescribeGroupsRequest,

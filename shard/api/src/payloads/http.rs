@@ -5,8 +5,7 @@ use corelog_api::payloads::SignedToken;
 use corelog_batch::payload::PayloadRef;
 use corelog_net::endpoint::Endpoint;
 use corelog_net::http::payloads::{
-    DownloadRequest, DownloadUrl, UploadSession, download_response, invalid_url, parse_object,
-    payload_link, validate_upload,
+    DownloadRequest, download_response, invalid_url, parse_object, payload_link, validate_upload,
 };
 use corelog_net::http::{HttpResponse, Message, Problem};
 use corelog_runtime::channel::bounded;
@@ -58,17 +57,11 @@ pub(crate) async fn create_upload(
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
     let (size, sha256) = validate_upload(&context.read_json().await?.parse()?)?;
-    let opened = context
+    let session = context
         .service
         .payloads()
         .open_upload(topic, size, sha256, &origin(context))
         .await?;
-    let session = UploadSession {
-        upload_id: opened.upload_id,
-        url: opened.url,
-        headers: opened.headers,
-        expires_at_ms: opened.expires_at_ms,
-    };
     Ok(HttpResponse::json(201, &session))
 }
 
@@ -78,15 +71,11 @@ pub(crate) async fn create_download(
 ) -> Result<HttpResponse, Problem> {
     let body: DownloadRequest = context.read_json().await?.parse()?;
     let reference = parse_object(body.object.as_bytes())?;
-    let located = context
+    let download = context
         .service
         .payloads()
         .locate(topic, reference, &origin(context))
         .await?;
-    let download = DownloadUrl {
-        url: located.url,
-        expires_at_ms: located.expires_at_ms,
-    };
     Ok(HttpResponse::json(200, &download))
 }
 

@@ -7,7 +7,6 @@
 
 pub mod transfers;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corelog_batch::payload::{PAYLOAD_BYTES_MAX, PayloadRef};
@@ -20,7 +19,9 @@ use corelog_engine::quota::Rate;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::endpoint::Endpoint;
-use corelog_net::operations::payloads::{Direction, Grant, payload_too_large};
+use corelog_net::operations::payloads::{
+    Direction, DownloadUrl, Grant, UploadSession, payload_too_large,
+};
 use corelog_runtime::tenants::yield_if_due;
 use corelog_runtime::timeout;
 use corelog_store::Store;
@@ -32,26 +33,6 @@ use crate::service::{Routing, Service};
 
 /// Presigning may have to fetch credentials. After this time, the URL of the broker is used instead.
 const PRESIGN_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// An open upload session.
-pub struct UploadUrl {
-    /// The value to publish once the upload has succeeded.
-    pub upload_id: String,
-    /// The absolute URL that accepts the payload.
-    pub url: String,
-    /// The headers that the upload must have.
-    pub headers: BTreeMap<String, String>,
-    /// The payload must be uploaded and published before this time, in Unix milliseconds.
-    pub expires_at_ms: u64,
-}
-
-/// A URL from which a payload can be downloaded without credentials.
-pub struct DownloadUrl {
-    /// The absolute URL.
-    pub url: String,
-    /// The download must start before this time, in Unix milliseconds.
-    pub expires_at_ms: u64,
-}
 
 /// The upload of a body whose digest the broker computes.
 pub struct StreamedUpload {
@@ -101,7 +82,7 @@ impl<'a> Payloads<'a> {
         size: u64,
         sha256: [u8; 32],
         origin: &str,
-    ) -> Result<UploadUrl, DetailedRejection> {
+    ) -> Result<UploadSession, DetailedRejection> {
         let direction = Direction::Upload;
         let opened = self.open_session(topic, Some(size), Some(sha256)).await;
         let (
@@ -123,7 +104,7 @@ impl<'a> Payloads<'a> {
             None => None,
         };
         let (url, headers) = presigned.unzip();
-        Ok(UploadUrl {
+        Ok(UploadSession {
             upload_id: reference.upload_id(),
             url: self.choose_url(url, direction, &reference, expires_at_ms, origin),
             headers: headers.into_iter().flatten().collect(),

@@ -8,22 +8,17 @@
 mod check;
 mod namespace;
 mod restore;
-mod steps;
 
 use corelog_batch::payload::parse_hex;
 use corelog_engine::ids::TopicId;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_net::operations::store::{StoredTopic, StoredTopicList};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use self::namespace::Namespace;
 use crate::service::Service;
-
-pub use self::steps::{
-    CheckOptions, Finding, FindingKind, Progress, RestoreOptions, StoredContents, StoredTopic,
-    TopicPage,
-};
 
 type Result<T, E = DetailedRejection> = std::result::Result<T, E>;
 
@@ -51,10 +46,10 @@ impl Service {
 
 impl<'a> ObjectStore<'a> {
     /// Lists the topics of all clusters that share the store: up to `size` of them, after the token `after`.
-    pub async fn list_topics(self, after: &str, size: usize) -> Result<TopicPage> {
+    pub async fn list_topics(self, after: &str, size: usize) -> Result<StoredTopicList> {
         self.service.require_operator()?;
         let own = self.own_namespace()?;
-        let mut list = TopicPage::default();
+        let mut list = StoredTopicList::default();
         let mut weight = 0;
 
         let clusters = own.store.directories("").await.map_err(unavailable)?;
@@ -69,17 +64,15 @@ impl<'a> ObjectStore<'a> {
                 }
                 let is_unfinished_restore =
                     cluster == own.cluster && own.is_unfinished_restore(id).await?;
-                let topic = |contents| StoredTopic {
+                let topic = StoredTopic {
                     cluster_id: cluster.clone(),
                     is_own_cluster: cluster == own.cluster,
                     is_unfinished_restore,
                     topic_id: id.to_string(),
-                    contents,
+                    ..StoredTopic::default()
                 };
                 match namespace.topic(id).await {
-                    Ok(None) if is_unfinished_restore => {
-                        list.topics.push(topic(Ok(StoredContents::default())))
-                    }
+                    Ok(None) if is_unfinished_restore => list.topics.push(topic),
                     Ok(None) => {}
                     Ok(Some(stored)) => {
                         let logs = (0..).zip(stored.retained_logs());
@@ -87,7 +80,7 @@ impl<'a> ObjectStore<'a> {
                             log.manifest.is_none() && !stored.corrupt_partitions.contains(index)
                         });
                         weight += stored.logs.len();
-                        list.topics.push(topic(Ok(StoredContents {
+                        list.topics.push(StoredTopic {
                             empty_partitions: empty.map(|(index, _)| index).collect(),
                             bytes: stored.bytes(),
                             corrupt_partitions: Vec::from_iter(stored.corrupt_partitions),
@@ -95,16 +88,20 @@ impl<'a> ObjectStore<'a> {
                             name: stored.state.description.name,
                             partitions: stored.state.description.partitions,
                             updated_at_ms: stored.updated_at_ms,
-                        })));
+                            ..topic
+                        });
                     }
                     Err(error) if error.rejection == Rejection::ObjectLost => {
-                        list.topics.push(topic(Err(error.detail)));
+                        list.topics.push(StoredTopic {
+                            error: Some(error.detail),
+                            ..topic
+                        });
                     }
                     Err(error) => return Err(error),
                 }
                 weight += 1;
                 if weight >= PAGE_WEIGHT || list.topics.len() >= size {
-                    list.next_token = Some(token);
+                    list.next_page_token = Some(token);
                     return Ok(list);
                 }
             }

@@ -16,10 +16,10 @@ use corelog_engine::operation::ToLeader;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::store::PATHS_MAX;
 use corelog_engine::tier::format::{Kind, Manifest, ObjectName, topic_prefix};
+use corelog_net::operations::store::{FindingKind, StoreCheckRequest, StoreFinding, StoreProgress};
 use serde::{Deserialize, Serialize};
 
 use super::namespace::{Namespace, Needed, Window, count_for, finding, found};
-use super::steps::{CheckOptions, Finding, FindingKind, Progress};
 use super::{
     ObjectStore, READS_MAX, REQUESTS_MAX, Result, STEP_BYTES, Service, concurrently, decode_token,
     encode_token,
@@ -53,12 +53,12 @@ struct Check<'a> {
     service: &'a Service,
     topic: Option<TopicId>,
     is_deep: bool,
-    progress: Progress,
+    progress: StoreProgress,
 }
 
 impl ObjectStore<'_> {
     /// Performs the next step of a check.
-    pub async fn check(self, options: &CheckOptions, token: Option<&str>) -> Result<Progress> {
+    pub async fn check(self, options: &StoreCheckRequest) -> Result<StoreProgress> {
         self.service.require_operator()?;
         let topic = options
             .topic
@@ -68,10 +68,10 @@ impl ObjectStore<'_> {
             objects: self.own_namespace()?,
             service: self.service,
             topic: topic.transpose()?,
-            is_deep: options.is_deep,
-            progress: Progress::default(),
+            is_deep: options.deep,
+            progress: StoreProgress::default(),
         };
-        let cursor = match token {
+        let cursor = match &options.page_token {
             Some(token) => decode_token(token)?,
             None => {
                 self.service.refresh_metadata().await?;
@@ -106,7 +106,7 @@ impl ObjectStore<'_> {
             }
             Cursor::OrphanedTopics(after) => check.orphaned_topics(after).await?,
         };
-        check.progress.next_token = next.as_ref().map(encode_token);
+        check.progress.next_page_token = next.as_ref().map(encode_token);
         Ok(check.progress)
     }
 }
@@ -129,9 +129,11 @@ impl Check<'_> {
             .filter_map(|(id, partition)| Some((id, *partition.remote.as_deref()?)))
     }
 
-    fn report(&mut self, topic: TopicId, finding: Finding) {
+    fn report(&mut self, topic: TopicId, finding: StoreFinding) {
         let topic = Some(self.service.audit_name(topic));
-        self.progress.findings.push(Finding { topic, ..finding });
+        self.progress
+            .findings
+            .push(StoreFinding { topic, ..finding });
     }
 
     fn is_old(&self, object: &corelog_store::ObjectInfo) -> bool {
@@ -351,7 +353,7 @@ impl Check<'_> {
         })
     }
 
-    async fn payload(&self, catalog: u32, entry: &ObjectInfo) -> Result<Option<Finding>> {
+    async fn payload(&self, catalog: u32, entry: &ObjectInfo) -> Result<Option<StoreFinding>> {
         let path = self.objects.path(&payload_path(entry.tenant, entry.id));
         let mut checked = self.objects.check_size(&path, Some(entry.size)).await?;
         if self.is_deep && checked.is_ok() {

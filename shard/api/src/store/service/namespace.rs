@@ -13,10 +13,10 @@ use corelog_engine::tier::format::{
     Block, Extent, Kind, METADATA_BYTES_MAX, Manifest, ObjectName, SegmentIndex, TopicDescription,
     decode, deletion_marker, restore_marker, topic_prefix,
 };
+use corelog_net::operations::store::{FindingKind, StoreFinding};
 use corelog_store::{Error, ObjectInfo, Store};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use super::steps::{Finding, FindingKind};
 use super::{REQUESTS_MAX, Result, Service, concurrently, parse_topic_id, unavailable};
 
 /// Maximum number of segments in a [`Window`].
@@ -25,7 +25,7 @@ const WINDOW_SEGMENTS_MAX: usize = 64;
 const PART_BYTES_MAX: u64 = 4 * BATCH_BYTES_MAX as u64;
 
 /// The outer error is a failure of the store, and the inner one a missing or corrupt object.
-pub(super) type Checked<T> = Result<Result<T, Finding>>;
+pub(super) type Checked<T> = Result<Result<T, StoreFinding>>;
 
 /// The objects of one cluster. Paths include the directory of the cluster.
 pub(super) struct Namespace<'a> {
@@ -45,7 +45,7 @@ pub(super) struct StoredLogs {
     pub corrupt_partitions: BTreeSet<u32>,
     pub updated_at_ms: i64,
     /// Set if the state is missing or corrupt, so that the description may be outdated.
-    pub state_finding: Option<Finding>,
+    pub state_finding: Option<StoreFinding>,
 }
 
 /// The newest manifest of each partition.
@@ -57,7 +57,7 @@ pub(super) struct Manifests {
     described_at_ms: i64,
     updated_at_ms: i64,
     /// The manifests that were left out because they are corrupt, by partition.
-    corrupt: BTreeMap<u32, Finding>,
+    corrupt: BTreeMap<u32, StoreFinding>,
 }
 
 impl Manifests {
@@ -108,14 +108,14 @@ pub(super) struct Window {
     /// Ordered by offset.
     pub needed: Vec<Needed>,
     /// The unreadable pages and indexes. The objects that they refer to are unknown.
-    pub damaged: Vec<(ObjectName, Finding)>,
+    pub damaged: Vec<(ObjectName, StoreFinding)>,
     /// The end of the range, unless it is the last.
     pub end: Option<u64>,
 }
 
-pub(super) fn finding(kind: FindingKind, path: &str, detail: impl Into<String>) -> Finding {
-    Finding {
-        kind,
+pub(super) fn finding(kind: FindingKind, path: &str, detail: impl Into<String>) -> StoreFinding {
+    StoreFinding {
+        kind: kind.into(),
         path: path.into(),
         topic: None,
         detail: detail.into(),
@@ -133,14 +133,14 @@ pub(super) fn found<T>(path: &str, result: Result<T, Error>) -> Checked<T> {
 }
 
 /// The error for an object without which a step cannot continue.
-pub(super) fn lost(finding: Finding) -> DetailedRejection {
+pub(super) fn lost(finding: StoreFinding) -> DetailedRejection {
     DetailedRejection::new(
         Rejection::ObjectLost,
         format!("failed to read {}: {}", finding.path, finding.detail),
     )
 }
 
-fn compare_size(path: &str, actual: u64, expected: Option<u64>) -> Result<(), Finding> {
+fn compare_size(path: &str, actual: u64, expected: Option<u64>) -> Result<(), StoreFinding> {
     match expected.filter(|expected| *expected != actual) {
         Some(size) => Err(finding(
             FindingKind::Corrupt,
@@ -478,7 +478,7 @@ impl Namespace<'_> {
         id: PartitionId,
         part: &Needed,
         scan: impl FnOnce(Vec<Bytes>) -> T + Send + 'static,
-    ) -> Result<(T, Option<Finding>)> {
+    ) -> Result<(T, Option<StoreFinding>)> {
         let path = self.path(&part.name.path(id));
         let size = part.size;
         let blocks = part.blocks.clone();
@@ -500,7 +500,7 @@ impl Namespace<'_> {
 }
 
 impl Window {
-    fn add<T>(&mut self, name: ObjectName, read: Result<(T, u64), Finding>) -> Option<T> {
+    fn add<T>(&mut self, name: ObjectName, read: Result<(T, u64), StoreFinding>) -> Option<T> {
         let (value, size) = read
             .map_err(|finding| self.damaged.push((name, finding)))
             .ok()?;

@@ -29,12 +29,14 @@ use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tier::format::{
     Kind, Manifest, ObjectName, encode, restore_marker, topic_prefix,
 };
+use corelog_net::operations::store::{
+    FindingKind, RestoredTopic, StoreFinding, StoreProgress, StoreRestoreRequest,
+};
 use corelog_runtime::{sleep, timeout};
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 
 use super::namespace::{Namespace, Needed, StoredLogs, Window, count_for, finding, found, lost};
-use super::steps::{Finding, FindingKind, Progress, RestoreOptions, RestoredTopic};
 use super::{
     ObjectStore, READS_MAX, REQUESTS_MAX, Result, STEP_BYTES, Service, concurrently, decode_token,
     encode_token, invalid, invalid_token, parse_topic_id, unavailable,
@@ -78,7 +80,7 @@ struct Payload {
 
 struct Restore<'a> {
     service: &'a Service,
-    options: &'a RestoreOptions,
+    options: &'a StoreRestoreRequest,
     source: Namespace<'a>,
     source_topic: TopicId,
     target: Namespace<'a>,
@@ -127,7 +129,8 @@ impl ObjectStore<'_> {
     }
 
     /// Performs the next step of a restore.
-    pub async fn restore(self, options: &RestoreOptions, token: Option<&str>) -> Result<Progress> {
+    pub async fn restore(self, options: &StoreRestoreRequest) -> Result<StoreProgress> {
+        let token = options.page_token.as_deref();
         self.service.require_operator()?;
         let ids = parse_hex::<16>(&options.cluster_id).and(parse_topic_id(&options.topic_id));
         let source_topic =
@@ -149,7 +152,7 @@ impl ObjectStore<'_> {
                     .map(|tenant| tenant.id)
             })?,
         };
-        let mut progress = Progress::default();
+        let mut progress = StoreProgress::default();
         let mut cursor = match token {
             Some(token) => decode_token(token)?,
             None => restore.prepare(&mut progress).await?,
@@ -184,7 +187,7 @@ impl ObjectStore<'_> {
             let deletion = restore.target.store.delete(vec![marker]);
             deletion.await.map_err(unavailable)?;
             let is_ready = restore.wait_for_leaders(id, &mut cursor).await?;
-            progress.next_token = (!is_ready).then(|| encode_token(&cursor));
+            progress.next_page_token = (!is_ready).then(|| encode_token(&cursor));
             return Ok(progress);
         }
         if token.is_some() {
@@ -196,7 +199,7 @@ impl ObjectStore<'_> {
             }
         }
         cursor.has_findings |= !progress.findings.is_empty();
-        progress.next_token = Some(encode_token(&cursor));
+        progress.next_page_token = Some(encode_token(&cursor));
         Ok(progress)
     }
 }
@@ -270,7 +273,7 @@ impl Restore<'_> {
         Ok(restored)
     }
 
-    async fn prepare(&self, progress: &mut Progress) -> Result<Cursor> {
+    async fn prepare(&self, progress: &mut StoreProgress) -> Result<Cursor> {
         let mut original = self.original().await?;
         let interrupted = self.find_interrupted().await?;
         let id = interrupted.unwrap_or_else(|| {
@@ -352,7 +355,7 @@ impl Restore<'_> {
             );
             return Err(DetailedRejection::new(Rejection::ObjectLost, detail));
         }
-        let RestoreOptions {
+        let StoreRestoreRequest {
             tenant,
             name,
             cluster_id,
@@ -410,7 +413,7 @@ impl Restore<'_> {
         &self,
         topic: TopicId,
         cursor: &mut Cursor,
-        progress: &mut Progress,
+        progress: &mut StoreProgress,
     ) -> Result<()> {
         let partition = PartitionIndex(cursor.partition);
         let from = PartitionId {
@@ -514,7 +517,7 @@ impl Restore<'_> {
         from: PartitionId,
         to: PartitionId,
         cursor: &mut Cursor,
-        progress: &mut Progress,
+        progress: &mut StoreProgress,
     ) -> Result<Option<(Manifest, String)>> {
         let path = |name: ObjectName| {
             self.target
@@ -559,7 +562,7 @@ impl Restore<'_> {
         from: PartitionId,
         to: PartitionId,
         window: &Window,
-    ) -> Result<Vec<Option<Finding>>> {
+    ) -> Result<Vec<Option<StoreFinding>>> {
         let target = |object: &Needed| self.target.path(&object.name.path(to));
         let lookups = window.needed.iter().map(|object| async move {
             Ok((
@@ -591,12 +594,17 @@ impl Restore<'_> {
     }
 
     /// Copies an object, and checks the size of the copy.
-    async fn copy(&self, from: String, to: String, size: Option<u64>) -> Result<Option<Finding>> {
+    async fn copy(
+        &self,
+        from: String,
+        to: String,
+        size: Option<u64>,
+    ) -> Result<Option<StoreFinding>> {
         if let Err(finding) = found(&from, self.target.store.copy(&from, &to).await)? {
             return Ok(Some(finding));
         }
         let finding = self.target.check_size(&to, size).await?.err();
-        Ok(finding.map(|finding| Finding {
+        Ok(finding.map(|finding| StoreFinding {
             path: from,
             ..finding
         }))
@@ -666,7 +674,7 @@ impl Restore<'_> {
             first,
             last,
         }: &Payload,
-    ) -> Result<Option<Finding>> {
+    ) -> Result<Option<StoreFinding>> {
         let id = reference.id;
         let size = Some(reference.size);
         let from = self.source.path(&payload_path(owner, id));
