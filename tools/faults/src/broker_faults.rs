@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use corelog_client::api::cluster::{Broker, BrokerState};
 use corelog_client::api::publish::{PublishMessage, PublishRequest};
 use corelog_client::api::topics::ReplicaRole;
 use corelog_client::api::{self, operations};
@@ -354,6 +355,7 @@ impl Round<'_> {
                 ));
             }
         };
+        self.cluster.scrape(&[self.victim]).await?;
         self.cluster.kill(self.victim)?;
         volume.move_in().await?;
         let exhausted = Box::pin(self.exhaust(&volume)).await;
@@ -405,7 +407,6 @@ impl Round<'_> {
         cluster.scrape(&[victim]).await?;
         cluster.kill(victim)?;
         cluster.restart(victim, &["--disk-full-free-bytes=1000TiB"])?;
-        cluster.wait_until_healthy().await?;
         let pid = cluster.broker(victim).pid;
         wait_until("the disk level to be full", async || {
             cluster.scrape(&[victim]).await?;
@@ -413,6 +414,18 @@ impl Round<'_> {
                 .metrics()
                 .value(pid, "corelog_disk_level{level=\"full\"}")
                 == 1)
+        })
+        .await?;
+
+        wait_until("the full broker to be up and out of sync", async || {
+            let operator = cluster.operator(victim);
+            let reply = operator.send(&operations::describe_cluster()).await;
+            Ok(reply.content.is_some_and(|status| {
+                let is_up = |broker: &Broker| broker.state != BrokerState::Down;
+                status.brokers.iter().all(is_up)
+                    && status.partitions.leaderless == 0
+                    && status.partitions.under_replicated > 0
+            }))
         })
         .await?;
 
@@ -431,17 +444,13 @@ impl Round<'_> {
         let metric = "corelog_admission_rejections_total{reason=\"disk_level\"}";
         self.record_event("publish to a full disk", 1, metric, Rule::Cause);
 
-        let before = self.wait_for_partitions("leaders", self.observer, |_| true);
-        let before = before.await?;
-        self.move_leaders(victim).await?;
-        let has_changed = |partitions: &Partitions| partitions.epochs > before.epochs;
-        let subject = "the full broker to lead";
-        self.wait_for_partitions(subject, self.observer, has_changed)
-            .await?;
         let failover = self.wait_for_failover().await?;
         cluster.scrape(&[victim]).await?;
+        cluster.kill(victim)?;
+        cluster.restart(victim, &[])?;
+        cluster.wait_until_healthy().await?;
         Ok(format!(
-            "the broker rejected a publish, served a read and gave up its leadership; {failover}"
+            "the broker rejected a publish, served a read and fell out of sync; {failover}"
         ))
     }
 }

@@ -87,7 +87,7 @@ pub static ROWS: [Row; 19] = [
     },
     Row {
         name: "full-disk",
-        injection: "A broker restarts with disk_full_free_bytes above the size of its disk, and is made the leader. As root, it then leads on a volume that is filled until writes fail.",
+        injection: "A broker restarts with disk_full_free_bytes above the size of its disk. As root, it then leads on a volume that is filled until writes fail.",
         fault: Fault::FullDisk,
         target: Target::RestartedBroker,
     },
