@@ -33,6 +33,8 @@ pub mod lag;
 pub mod quota;
 pub mod catalog;
 pub mod store;
+mod group_settings;
+mod share_settings;
 mod report;
 mod request_table;
 

@@ -76,6 +76,9 @@ const _: () = assert!(STAGED_BYTES_PER_PARTITION_MAX >= BATCH_BYTES_MAX);
 /// Maximum size of one durable write, in bytes.
 pub const WRITE_BYTES_MAX: usize = 8 << 20;
 
+/// Default of the setting `compaction_map_bytes_per_core`.
+pub const KEY_MAP_BYTES_DEFAULT: usize = 128 << 20;
+
 /// Default of the setting `fetches_waiting_per_core_max`.
 pub const FETCHES_WAITING_PER_CORE_MAX: usize = 100_000;
 

@@ -46,7 +46,7 @@ mod producers;
 mod readahead;
 mod required_files;
 mod scrubber;
-mod settings;
+mod earlier_urls;
 mod share_cursors;
 mod shares;
 mod verification;
@@ -80,16 +80,16 @@ use calls::Calls;
 use context::CoreContext;
 use dispatch::Subsystems;
 
+pub use crate::context::CoreSettings;
 pub use crate::context::Counters;
 pub use required_files::FilePage;
-pub use settings::CoreSettings;
 
 /// The state machine of one core: its replicas, group coordinators and pending requests.
 #[derive(Debug)]
 pub struct CoreState {
     /// The cluster settings without the overrides in the metadata.
     startup_config: Config,
-    earlier_urls: settings::EarlierUrls,
+    earlier_urls: earlier_urls::EarlierUrls,
     env: Environment,
     resources: Resources,
     calls: Calls,
@@ -114,10 +114,13 @@ impl CoreState {
         let mut config = settings
             .config
             .with_stored(image.config_of(settings.broker));
-        let mut earlier_urls = settings::EarlierUrls::default();
+        let mut earlier_urls = earlier_urls::EarlierUrls::default();
         earlier_urls.protect(&settings.config, &mut config, now.monotonic);
         let env = Environment {
-            settings: settings.shared(config),
+            settings: CoreSettings {
+                config,
+                ..settings.clone()
+            },
             image,
             now,
             drives: settings.drives.statuses.clone(),

@@ -59,6 +59,7 @@ use bytes::Bytes;
 
 use crate::invariants::{Checker, invariant_eq};
 
+pub use crate::group_settings::Settings;
 pub use effect::{AppendToken, GroupEffect, GroupEffects, GroupRecord, RebalanceEvent};
 pub use incremental::{GroupMetadata, Pattern};
 pub use kafka_format::{KafkaRecord, SUPERSEDED_HEADER};
@@ -66,7 +67,7 @@ pub use load::GroupLoad;
 pub use progress::{GroupProgress, Probe, ProbeRequest, ProbeResponse, WithheldPartition};
 pub use protocol::{MemberDetails, MemberHeartbeat, MemberStatus, TopicAssignment};
 pub use replay::ReplayError;
-pub use settings::{HTTP_USER_DATA_PREFIX, Settings};
+pub use settings::HTTP_USER_DATA_PREFIX;
 
 use self::expiry::ExpiryClock;
 use self::id::GroupId;

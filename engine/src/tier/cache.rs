@@ -21,7 +21,7 @@ use bytes::Bytes;
 use super::format::{
     Block, Extent, Kind, METADATA_BYTES_MAX, Manifest, ObjectName, SegmentIndex, decode,
 };
-use crate::context::{Context, SharedSettings};
+use crate::context::{Context, CoreSettings};
 use crate::fairness::SharedLimit;
 use crate::ids::{PartitionId, TenantId};
 use crate::invariants::{Checker, invariant_eq};
@@ -150,7 +150,7 @@ pub(crate) struct Cache {
 }
 
 impl Cache {
-    pub fn new(settings: &SharedSettings) -> Self {
+    pub fn new(settings: &CoreSettings) -> Self {
         let block_bytes_max = settings.store.cache_bytes.min(settings.memory_bytes / 4);
         Self {
             entries: BTreeMap::new(),

@@ -18,7 +18,7 @@ use super::purge::Purger;
 use super::state::StateSchedule;
 use super::sweep::Sweeps;
 use super::upload::Upload;
-use crate::context::{Context, PartitionEffect, SharedSettings};
+use crate::context::{Context, CoreSettings, PartitionEffect};
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
 use crate::invariants::{Checker, invariant};
 use crate::log::{BatchChunks, LogPhase, ReadId};
@@ -85,7 +85,7 @@ struct Leadership {
 }
 
 impl Tier {
-    pub fn new(settings: &SharedSettings) -> Self {
+    pub fn new(settings: &CoreSettings) -> Self {
         Self {
             cache: Cache::new(settings),
             led: BTreeMap::new(),

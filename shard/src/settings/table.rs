@@ -4,12 +4,11 @@
 use std::path::PathBuf;
 
 use corelog_engine::limits::{
-    BLOCK_BYTES, FETCHES_WAITING_PER_CORE_MAX, OFFSETS_TOPIC_PARTITIONS, PEER_ROUND_TRIP_MS_MAX,
-    WRITE_BYTES_MAX,
+    BLOCK_BYTES, FETCHES_WAITING_PER_CORE_MAX, KEY_MAP_BYTES_DEFAULT, OFFSETS_TOPIC_PARTITIONS,
+    PEER_ROUND_TRIP_MS_MAX, WRITE_BYTES_MAX,
 };
 use corelog_engine::log::LogSettings;
 use corelog_engine::metadata::Config;
-use corelog_engine::partition::compaction::KEY_MAP_BYTES_DEFAULT;
 use corelog_engine::store::StoreSettings;
 use corelog_runtime::IoBackend;
 use corelog_store::StoreOptions;

@@ -44,9 +44,6 @@ const PROGRESS_REPEATS: u32 = 3;
 /// After those, it sends it once in this many rounds.
 const PROGRESS_REFRESH_ROUNDS: u32 = 600;
 
-/// Default of the setting `compaction_map_bytes_per_core`.
-pub const KEY_MAP_BYTES_DEFAULT: usize = 128 << 20;
-
 /// The counters of one core's cleaner.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompactionCounters {

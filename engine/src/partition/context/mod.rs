@@ -23,12 +23,12 @@ use crate::time::{Monotonic, Now};
 
 pub use counters::{Counters, TransactionCounters};
 pub(crate) use effect::{Acknowledgment, EffectQueue, PartitionEffect};
-pub(crate) use settings::SharedSettings;
+pub use settings::CoreSettings;
 
 /// The core's view of the broker and the cluster. Subsystems can only read it.
 #[derive(Debug)]
 pub(crate) struct Environment {
-    pub settings: SharedSettings,
+    pub settings: CoreSettings,
     pub image: Image,
     /// The time of the current or last step.
     pub now: Now,
@@ -124,7 +124,7 @@ pub(crate) struct Resources {
 }
 
 impl Resources {
-    pub fn new(settings: &SharedSettings, image: &Image) -> Self {
+    pub fn new(settings: &CoreSettings, image: &Image) -> Self {
         Self {
             memory: Memory {
                 budget: ByteBudget::new(settings.memory_bytes),

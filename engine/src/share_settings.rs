@@ -1,0 +1,75 @@
+//! The settings of the share partitions of a core.
+
+/// The limits of share groups on one core.
+#[derive(Clone, Debug)]
+pub struct ShareSettings {
+    /// Memory for the state and the buffered messages of all retry logs, in bytes.
+    pub memory_bytes: usize,
+    /// Maximum number of source messages that are ready, leased or queued behind their key. This and
+    /// the following limits apply to each partition, and must be positive.
+    pub window_messages_max: usize,
+    /// Maximum number of queued messages of one key. Later ones are read from the source again.
+    pub key_queue_max: usize,
+    /// The number of messages to keep ready, unless leases are larger.
+    pub ready_messages: usize,
+    /// No new messages are read at this number of parked messages and backlogged keys.
+    pub parked_max: usize,
+    /// No new messages are read at this number of unpublished dead letters.
+    pub dead_letters_pending_max: usize,
+    /// Redrives pause while this many redriven messages wait for a worker.
+    pub redriven_ready_max: usize,
+    /// The number of settled ranges for which a repeated settlement is reported as a duplicate.
+    pub recent_settlements_max: usize,
+    /// The number of offsets for which dead letters of a consumer group are deduplicated.
+    pub reported_offsets_max: usize,
+    /// The number of unfinished keys that the sources of an added partition hand over at once. With more, the partition
+    /// asks for this many of its own keys at a time.
+    pub handover_keys_max: usize,
+    /// Maximum memory for message content, in bytes.
+    pub buffer_bytes: usize,
+    /// Maximum size of a read, in bytes.
+    pub read_bytes: usize,
+    /// Maximum number of concurrent reads of parked messages.
+    pub copy_reads_max: usize,
+    /// The size at which a batch of the retry log is closed, in bytes.
+    pub append_bytes: usize,
+    /// Minimum growth of the retry log between snapshots, in bytes.
+    pub snapshot_bytes: u64,
+    /// The data that one activity processes before it yields, in bytes.
+    pub work_bytes: usize,
+    /// The number of source records that one transition examines.
+    pub scan_records: usize,
+    /// Reads stop and buffers are released this long after the last fetch. Must exceed one second.
+    pub idle_ms: u64,
+    /// How long a read waits for new source records.
+    pub source_wait_ms: u64,
+    /// The delay after a failed read.
+    pub read_backoff_ms: u64,
+}
+
+impl Default for ShareSettings {
+    fn default() -> Self {
+        Self {
+            memory_bytes: 256 << 20,
+            window_messages_max: 1 << 17,
+            key_queue_max: 32,
+            ready_messages: 256,
+            parked_max: 1 << 22,
+            dead_letters_pending_max: 100_000,
+            redriven_ready_max: 1_024,
+            recent_settlements_max: 4_096,
+            reported_offsets_max: 16_384,
+            handover_keys_max: 1_024,
+            buffer_bytes: 16 << 20,
+            read_bytes: 1 << 20,
+            copy_reads_max: 32,
+            append_bytes: 16 << 10,
+            snapshot_bytes: 4 << 20,
+            work_bytes: 256 << 10,
+            scan_records: 512,
+            idle_ms: 5_000,
+            source_wait_ms: 1_000,
+            read_backoff_ms: 50,
+        }
+    }
+}
