@@ -17,6 +17,9 @@ const MEMORY_BYTES_MIN: usize = 16 << 20;
 /// Half of the memory above this size goes to the budgets of the cores, if that is more than they need for requests.
 const LARGE_MEMORY_BYTES: usize = 16 << 30;
 
+/// The most log files that a core keeps open.
+const OPEN_FILES_MAX: usize = 4_096;
+
 impl Settings {
     /// Checks the configured values against each other.
     pub(super) fn check_resources(&self) -> Result<(), String> {
@@ -72,7 +75,7 @@ impl Settings {
             producer_state_bytes_per_core = resources.producer_state_bytes,
             share_bytes_per_core = resources.share_bytes,
             connections_per_core_max = resources.connections,
-            open_files_per_core_max = resources.open_files,
+            open_files_per_core = resources.open_files,
             disk_low_free_bytes = resources.idle_thresholds.low_free_bytes,
             disk_full_free_bytes = resources.idle_thresholds.full_free_bytes,
             preallocation_bytes = resources.preallocation_bytes,
@@ -84,11 +87,10 @@ impl Settings {
                 "cores * memory_bytes_per_core exceeds the memory limit; the kernel may kill the broker"
             );
         }
-        if self.connections_per_core_max.value() > Some(resources.connections)
-            || self.open_files_per_core_max.value() > Some(resources.open_files)
-        {
+        let configured = self.connections_per_core_max.value();
+        if configured.is_some_and(|connections| connections > resources.connections) {
             tracing::warn!(
-                "lowered the configured connections or open files to fit RLIMIT_NOFILE; raise `ulimit -n`"
+                "lowered connections_per_core_max to fit RLIMIT_NOFILE; raise `ulimit -n`"
             );
         }
         Ok(resources)
@@ -122,12 +124,7 @@ impl Settings {
         let margin = (descriptors / 3).min(4 * IN_FLIGHT_MAX);
         // Each protocol has a reserve, and a third one is for connections that are authenticating.
         let usable = descriptors.saturating_sub(margin + 3 * admin_connections);
-        let open_files = self
-            .open_files_per_core_max
-            .value()
-            .unwrap_or(4_096)
-            .min(usable / 2)
-            .max(1);
+        let open_files = (usable / 2).clamp(1, OPEN_FILES_MAX);
         let connections = self
             .connections_per_core_max
             .value()

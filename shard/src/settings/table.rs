@@ -196,8 +196,6 @@ settings! {
     /// Client connections per core. Above it, only health and admin requests are served.
     /// `auto`: one per 32 KiB of `memory_bytes_per_core`, at most 20,000. Always lowered to fit the open-file limit.
     connections_per_core_max: AutoOr<usize> = AutoOr::Auto;
-    /// Log files that each core keeps open. `auto`: 4,096. Always lowered to fit the open-file limit.
-    open_files_per_core_max: AutoOr<usize> = AutoOr::Auto;
     /// Maximum fetches that wait for data on one core. Several tenants together get a quarter more.
     fetches_waiting_per_core_max: usize = FETCHES_WAITING_PER_CORE_MAX, range 1..=usize::MAX;
     /// Partitions of the internal topics for groups and for transactions, from 1 to 1,024. Each is coordinated by one core. Only the broker that creates the cluster uses it.
