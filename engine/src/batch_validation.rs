@@ -240,7 +240,7 @@ impl VerifiedBatches {
     }
 }
 
-/// Encodes only the bytes, unless there are references.
+/// Encodes only the bytes, or the array `[bytes, are_copies, payloads]` if there are references.
 impl<C> Encode<C> for VerifiedBatches {
     fn encode<W: encode::Write>(
         &self,
@@ -274,6 +274,7 @@ impl<C> Decode<'_, C> for VerifiedBatches {
         let mut references = None;
         if has_references {
             let are_copies = decoder.bool()?;
+            // An array of indefinite length fails the limit check.
             let count = decoder.array()?.unwrap_or(u64::MAX);
             crate::encoding::check_limit("reference count", count, UPLOADS_PER_BATCH_MAX as u64)?;
             let payloads = (0..count).map(|_| reference::decode(decoder, &mut ()));
@@ -392,7 +393,8 @@ impl PublishRules {
         Ok(())
     }
 
-    /// `deliver_at_ms` is 0 without a delay, and `u64::MAX` for a malformed one.
+    /// `deliver_at_ms` is 0 without a delay, and `u64::MAX` for a malformed one. A delayed message is
+    /// copied to a retry log, so every record of a batch with a delay must fit into one.
     fn check_delay(
         &self,
         deliver_at_ms: u64,
@@ -478,6 +480,7 @@ pub struct BatchValidator {
     batches: Vec<VerifiedBatch>,
     decompressor: Option<Decompressor>,
     decompressed_bytes: usize,
+    /// The position in `bytes` up to which the batches and their records are valid.
     checked_end: usize,
     has_wrong_max_timestamp: bool,
     /// The codec of a batch that was decompressed to remove headers.
@@ -580,7 +583,8 @@ impl BatchValidator {
                     DecompressStatus::Done(body) => {
                         self.validate_records(&body)?;
                         budget_bytes = budget_bytes.saturating_sub(body.len());
-                        // A surplus batch fails at once, so that the caller does not wait with a rewritten one.
+                        // The step does not end before a batch that exceeds `batches_max`. `begin_batch` rejects it
+                        // at once, so that the caller does not wait while it holds a rewritten, uncompressed batch.
                         let has_next = self.checked_end < self.bytes.len()
                             && self.batches.len() < self.rules.batches_max;
                         if (budget_bytes == 0 || is_resumed) && has_next {
@@ -597,6 +601,8 @@ impl BatchValidator {
         }
     }
 
+    /// Verifies the header and checksum of the next batch. Validates its records if it is
+    /// uncompressed, and otherwise starts to decompress it.
     fn begin_batch(&mut self) -> Result<(), PublishRejection> {
         let batches_max = self.rules.batches_max.min(BATCHES_PER_PUBLISH_MAX);
         if self.batches.len() == batches_max {
@@ -605,6 +611,7 @@ impl BatchValidator {
         let start = self.checked_end;
         let rest = self.bytes.slice(start..);
         let declared_bytes = BatchHeader::parse(&rest)?.batch_bytes();
+        // A truncated batch is passed on as it is, and fails the length check below.
         let batch = if declared_bytes <= rest.len() {
             rest.slice(..declared_bytes)
         } else {
@@ -618,6 +625,7 @@ impl BatchValidator {
             None => corelog_batch::verify_producer_batch(&batch, &limits)?,
             Some(_) => self.verify_mirrored(&batch, &limits)?,
         };
+        // These ids are reserved for the dead-letter outboxes of the brokers.
         if batch_producer(&header).is_some_and(|producer| producer.id.is_outbox()) {
             return Err(Rejection::UnknownProducer.into());
         }
@@ -637,6 +645,7 @@ impl BatchValidator {
         }
     }
 
+    /// Verifies a batch that was copied from another cluster, and enforces invariant 3.
     fn verify_mirrored(
         &self,
         batch: &[u8],
@@ -671,6 +680,7 @@ impl BatchValidator {
             .ok_or(Rejection::InvalidRecord.into())
     }
 
+    /// Like [`Self::accept_records`], but also lists the invalid records of a rejected batch.
     fn validate_records(&mut self, body: &Bytes) -> Result<(), PublishRejection> {
         let Err(error) = self.accept_records(body) else {
             return Ok(());
@@ -685,9 +695,13 @@ impl BatchValidator {
         let (invalid, timestamp_error) =
             InvalidRecords::find(&batch.header, body, &self.rules, self.invalid_record_limit);
         self.invalid_records = (!invalid.indexes.is_empty()).then(|| Box::new(invalid));
+        // As in Kafka, an invalid timestamp in any record determines the error code of the batch.
         Err(timestamp_error.unwrap_or(error))
     }
 
+    /// Checks the records of the last batch, whose uncompressed body is `body`, and collects their
+    /// payload references. A batch of a client is rewritten in `bytes` if it has uploads or headers
+    /// that only a broker may set.
     fn accept_records(&mut self, body: &Bytes) -> Result<(), PublishRejection> {
         let Some(batch) = self.batches.last_mut() else {
             return Err(Rejection::InvalidRecord.into());
@@ -745,6 +759,7 @@ impl BatchValidator {
                 }
             }
         } else if scan.reserved_header_at.is_some() && !holds(Rule::ForwardedHeadersRemoved) {
+            // Reached only in a build with the `broken-rules` feature.
             return Err(Rejection::InvalidRecord.into());
         } else if is_rewritten {
             let bytes_max = if scan.has_uploads {
@@ -1016,7 +1031,7 @@ mod tests {
     }
 }
 
-/// For `with`: a payload reference, in its text form.
+/// Encodes a payload reference as its upload id, for use with `#[cbor(with)]`.
 pub(crate) mod reference {
     use minicbor::encode::{Error, Write};
     use minicbor::{Decoder, Encoder};

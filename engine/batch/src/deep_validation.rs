@@ -40,6 +40,7 @@ pub fn verify_all(
         match result {
             Ok(header) => {
                 totals.batches += 1;
+                // `verify_stored_batch` has rejected a negative count.
                 totals.records += u64::try_from(header.record_count).unwrap_or(0);
                 totals.bytes += header.batch_bytes();
             }

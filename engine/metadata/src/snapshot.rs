@@ -40,6 +40,8 @@ impl Image {
                 .load_topic(id, topic)
                 .map_err(|reason| FORMAT.invalid(reason))?;
         }
+        // Retry topics are checked in a second pass, because a source may be loaded after its retry
+        // topic.
         for topic in image.topics() {
             if topic
                 .subscription

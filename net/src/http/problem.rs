@@ -56,6 +56,7 @@ pub struct Problem {
     detail: String,
     kafka_code: i16,
     retry: Retry,
+    /// The delay that a quota asks for, or 0. The header is at least [`RETRY_AFTER_S`].
     retry_after_s: u16,
     allow: Option<&'static str>,
     extensions: BTreeMap<String, serde_json::Value>,
@@ -257,7 +258,8 @@ pub(super) fn item_problem(rejection: Rejection, detail: Option<String>) -> api:
     }
 }
 
-/// Summarizes the errors if there is at least one item and every item was rejected.
+/// Summarizes the errors if there is at least one item and every item was rejected. An item
+/// that succeeded is `None`.
 pub(super) fn all_rejected(
     items: impl IntoIterator<Item = Option<Rejection>>,
 ) -> Option<AllRejected> {
@@ -265,6 +267,7 @@ pub(super) fn all_rejected(
     let mut is_mixed = false;
     for item in items {
         let rejection = item?;
+        // Errors of the same variant count as equal, whatever their fields are.
         is_mixed |= first.get_or_insert(rejection).index() != rejection.index();
     }
     first.map(|first| AllRejected { first, is_mixed })

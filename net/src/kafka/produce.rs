@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use corelog_engine::batch_validation::{InvalidRecords, PublishRejection};
+use corelog_engine::limits::TOPIC_NAME_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::Published;
 use corelog_engine::transaction::TransactionRef;
@@ -223,8 +224,11 @@ pub fn response(topics: &[TopicKey], partitions: Vec<PartitionResult>) -> Produc
             named_errors += 1;
             let index = partition.response.index;
             *message = WireString::from(match topic {
-                // The name is not validated.
-                TopicKey::Name(name) => format!("{:.249}/{index}: {message}", name.as_str()),
+                // The name comes from the request and is not validated, so it is truncated.
+                TopicKey::Name(name) => format!(
+                    "{:.TOPIC_NAME_BYTES_MAX$}/{index}: {message}",
+                    name.as_str()
+                ),
                 TopicKey::Id(id) => format!("{id}/{index}: {message}"),
             });
         }

@@ -96,6 +96,7 @@ fn negotiation(core: &CoreTls, identity: &PeerIdentity) -> Negotiation {
     }
 }
 
+/// Reports and counts the outcome of a handshake, and returns `result` unchanged.
 fn report<T>(
     core: &CoreTls,
     host: &dyn std::fmt::Display,
@@ -115,7 +116,10 @@ struct CoreTransport<'a> {
 }
 
 impl CoreTransport<'_> {
+    /// Runs the TLS handshake, and returns the keying material that identifies its session.
     async fn upgrade(self, connection: Connection) -> io::Result<(Self, ChannelBinding)> {
+        // An incoming connection waits for a permit, which limits the worker jobs of each remote
+        // address. An outgoing one needs none.
         let permit = async || Some(self.slot?.job_permit().await);
         let stream = self
             .stream

@@ -89,6 +89,7 @@ async fn retry<T>(
     }
 }
 
+/// The error for a topic that is missing or no longer has the expected role.
 fn changed(name: &str) -> MirrorError {
     MirrorError::new(format!(
         "another command has promoted or deleted topic {name}"
@@ -151,6 +152,7 @@ pub(crate) async fn create_history(cluster: &Cluster) -> Result<(), MirrorError>
     Ok(())
 }
 
+/// Reads [`PROMOTIONS_TOPIC`] to its end. The history is empty if the topic does not exist.
 async fn history(cluster: &Cluster) -> Result<History, MirrorError> {
     let mut promotions = History::default();
     let Some(topic) = cluster.find(PROMOTIONS_TOPIC).await? else {
@@ -274,6 +276,7 @@ pub async fn promote(
     }
 }
 
+/// Freezes a mirror, stores its promotion and makes it writable. Resumes if it is already frozen.
 async fn promote_topic(
     cluster: &Cluster,
     name: &str,
@@ -295,12 +298,13 @@ async fn promote_topic(
         set_role(cluster, name, Role::Frozen, deadline).await?;
     } else if let Some(latest) = latest {
         // The topic was frozen by its own promotion, by a switchover, or by a failback to `latest.promoted_id`.
-        (promotion.replaced_id, promotion.offsets) = if latest.promoted_id == promotion.promoted_id
-        {
-            (latest.replaced_id, latest.offsets)
+        let is_own = latest.promoted_id == promotion.promoted_id;
+        promotion.replaced_id = if is_own {
+            latest.replaced_id
         } else {
-            (latest.promoted_id, latest.offsets)
+            latest.promoted_id
         };
+        promotion.offsets = latest.offsets;
     }
     let (_, ends) = settle(cluster, name, Role::Frozen, deadline).await?;
     if promotion.offsets.is_empty() {
@@ -325,6 +329,7 @@ async fn reach_cutovers(
     let appends = (0..)
         .zip(topic.partitions.into_iter().flatten())
         .map(|(index, partition)| {
+            // A frozen topic has no source, so the source id is zero here and in the append.
             let mut converted = Converter::new([0; 16], index, partition.log.log_end_offset);
             converted.skip_to(partition.log.cutover_offset);
             Append {
@@ -395,6 +400,7 @@ pub async fn failback(
     Ok(outcomes)
 }
 
+/// Performs a [`failback`]. Omits a mirror that no topic of `successor` has replaced.
 async fn demote(
     successor: &Cluster,
     former: &Cluster,
@@ -404,7 +410,7 @@ async fn demote(
 ) -> Result<Vec<Failback>, MirrorError> {
     let deadline = Instant::now() + timeout;
     let promotions = retry(deadline, async || history(successor).await).await?;
-    let known = retry(deadline, async || history(former).await).await?;
+    let former_promotions = retry(deadline, async || history(former).await).await?;
     let mut primaries = successor.describe(selection).await?;
     let mut outcomes = Vec::new();
     for (name, topic) in former.describe(selection).await? {
@@ -416,10 +422,11 @@ async fn demote(
             divergence: Vec::new(),
         };
         let primary = primaries.remove(&name).transpose()?;
-        let own = known.latest(&name)?;
+        let own = former_promotions.latest(&name)?;
         let replacement = primary
             .zip(promotions.latest(&name)?)
             .filter(|(primary, promotion)| {
+                // Invariant 3: if each topic has replaced the other, the later promotion wins.
                 let is_newer = |other: &Promotion| {
                     other.has_replaced(&topic, primary) && other.generation >= promotion.generation
                 };
@@ -435,6 +442,8 @@ async fn demote(
             continue;
         };
         if topic.role != Role::Mirror(primary.id) {
+            // If the frozen topic is promoted again, `promote_topic` finds its successor in this
+            // record.
             store(former, promotion, deadline).await?;
             set_role(former, &name, Role::Frozen, deadline).await?;
             outcome.divergence = retry(deadline, async || {
@@ -465,6 +474,8 @@ async fn find_divergence(
     let name = &promotion.topic;
     let (target, ends) = settle(former, name, Role::Frozen, deadline).await?;
     let mut source = successor.find(name).await?.ok_or_else(|| changed(name))?;
+    // Partitions and records that the successor has gained since the promotion were not copied from
+    // the former primary, so they are left out of the comparison.
     source.partitions.truncate(promotion.offsets.len());
     for (partition, copied) in source.partitions.iter_mut().zip(&promotion.offsets) {
         if let Some(partition) = partition {
@@ -517,6 +528,7 @@ pub async fn switchover(
         };
         let source = source?;
         let target = targets.remove(&name).ok_or_else(missing)??;
+        // The promotion of the target is complete, or was prepared before the target was frozen.
         let is_successor = promotions.latest(&name)?.is_some_and(|promotion| {
             promotion.has_replaced(&target, &source)
                 || (target.role == Role::Frozen && promotion.replaced_id == source.id.to_string())
@@ -550,7 +562,7 @@ pub async fn switchover(
     let switched = async {
         verify(mirror, &selection, &mirrored, accepted.deleted, deadline).await?;
         groups::check_deliverable(mirror, &mirrored, accepted).await?;
-        let known = retry(deadline, async || history(source).await).await?;
+        let source_promotions = retry(deadline, async || history(source).await).await?;
         for name in &mirrored {
             let old = pairs[name].source.id;
             let new = pairs[name].target.id;
@@ -558,10 +570,11 @@ pub async fn switchover(
             let prepared = Promotion::prepare(name, new, old, promotions.latest(name)?);
             store(target, &prepared, deadline).await?;
             // If the target is lost after its promotion, a promotion of the frozen source must name it.
-            let prepared = Promotion::prepare(name, old, new, known.latest(name)?);
+            let prepared = Promotion::prepare(name, old, new, source_promotions.latest(name)?);
             store(source, &prepared, deadline).await?;
         }
         drain(mirror, &mirrored, accepted, deadline).await?;
+        // The source accepted publishes until it was drained, and may have gained topics.
         verify(mirror, &selection, &mirrored, accepted.deleted, deadline).await?;
         // Until a mirror is frozen, `mirror run` can overwrite its group offsets with ones that it has read earlier.
         for name in &mirrored {
@@ -571,6 +584,7 @@ pub async fn switchover(
         retry(Instant::now() + timeout, complete).await?;
         for (name, pair) in &pairs {
             promoted.extend(match pair.target.role {
+                // An interrupted switchover has already promoted the topic.
                 Role::Primary => promotions.latest(name)?.cloned(),
                 _ => Some(promote_topic(target, name, &pair.target, &promotions, timeout).await?),
             });
@@ -610,6 +624,7 @@ pub async fn switchover(
         ))
     })
     .await?;
+    // With no mirrors to compare, this only detects a topic that was created in the meantime.
     verify(
         mirror,
         &selection,
@@ -700,15 +715,19 @@ async fn drain(
     for name in names {
         let (source, ends) = settle(&mirror.source, name, Role::Frozen, deadline).await?;
         let role = Role::Mirror(source.id);
+        // Only the outer error is retried.
         retry(deadline, async || {
             let Some(target) = mirror.target.find(name).await?.filter(|topic| topic.role == role) else {
                 return Ok(Err(changed(name)));
             };
             let source = source.clone();
             let has_ends = target.settled_ends().as_ref() == Some(&ends);
-            if has_ends && topics::has_same_partitions(&Pair { source, target }) { Ok(Ok(())) } else { Err(MirrorError::new(format!(
-                    "the mirror of topic {name} has not caught up; check that `corelog mirror run` is running, or raise --timeout"
-                ))) }
+            if has_ends && topics::has_same_partitions(&Pair { source, target }) {
+                return Ok(Ok(()));
+            }
+            Err(MirrorError::new(format!(
+                "the mirror of topic {name} has not caught up; check that `corelog mirror run` is running, or raise --timeout"
+            )))
         })
         .await??;
     }

@@ -84,6 +84,7 @@ impl Encoder {
             Codec::None => return Err(ErrorKind::InvalidInput.into()),
             Codec::Gzip => Self::Gzip(Box::new(GzEncoder::new(out, Compression::default()))),
             Codec::Snappy => {
+                // An empty body writes only the framing header. `write` appends the blocks.
                 snappy::write_framed(&[], &mut out).map_err(io::Error::other)?;
                 Self::Snappy(out)
             }
@@ -153,6 +154,7 @@ impl Stream {
         })
     }
 
+    /// Decompresses the next block, or up to [`STEP_BYTES`] for gzip and zstd, into `output`.
     pub fn step(&mut self, output: &mut Output) -> Result<Step, StepError> {
         match self {
             Self::Gzip(decoder) => step_gzip(decoder, output),
@@ -160,6 +162,7 @@ impl Stream {
                 snappy::decompress_raw_block(body, output)?;
                 // The stream ends in another step, so that the caller can yield after a large block.
                 let step_bytes = body.len() + output.as_slice().len();
+                // A framed stream without blocks reports the end at its first step.
                 *self = Self::SnappyFramed(Bytes::new());
                 Ok(Step::Progress(step_bytes))
             }
@@ -209,6 +212,7 @@ fn step_gzip(
         ErrorKind::UnexpectedEof => BodyError::Truncated,
         _ => BodyError::Malformed("invalid gzip stream"),
     });
+    // The unused part of the buffer is removed from the output even if the read has failed.
     let written = *read.as_ref().unwrap_or(&0);
     output.commit(buffer_bytes, written)?;
     let input_after = decoder.get_ref().get_ref().len();
@@ -237,6 +241,7 @@ fn step_zstd(
     if expected_bytes == 0 {
         return end_of_stream(rest.len());
     }
+    // The frame is incomplete, and no input is left to continue it.
     if consumed == 0 && written == 0 {
         return Err(BodyError::Truncated.into());
     }

@@ -9,6 +9,7 @@ use crate::image::{Image, RebalanceState};
 use crate::{FAULT_TOLERANT_REPLICAS, REPLICAS_MAX};
 
 impl Image {
+    /// Has no effect if the state is no longer `from`.
     pub(super) fn change_rebalance(&mut self, from: RebalanceState, to: RebalanceState) -> Applied {
         if self.rebalance == from {
             self.rebalance = to;
@@ -45,6 +46,7 @@ impl Image {
         Applied::Nothing
     }
 
+    /// Has no effect if another factor has been requested in the meantime.
     pub(super) fn complete_replication(&mut self, topic: TopicId, factor: u8) -> Applied {
         if self.replication_targets.get(&topic) == Some(&factor) {
             self.replication_targets.remove(&topic);
@@ -52,6 +54,8 @@ impl Image {
         Applied::Nothing
     }
 
+    /// Remembers the topics that have one replica when the second failure domain joins. A topic
+    /// that is created with one replica after that could have had two, so it is not raised.
     fn mark_early_topics(&mut self) {
         let early = self
             .topics()
@@ -60,7 +64,8 @@ impl Image {
     }
 
     /// Requests three replicas, once a third failure domain joins, for the topics that could not have had more than they have.
-    /// A second one adds none, because that would make the topics less available.
+    /// A second domain adds no replicas, because that would make the topics less available. `previous` is the number of
+    /// domains before the broker registered.
     pub(super) fn follow_new_failure_domain(&mut self, previous: usize) {
         let domains = self.failure_domain_count();
         if domains <= previous {

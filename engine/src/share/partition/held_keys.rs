@@ -40,7 +40,7 @@ impl HeldKeys {
         self.get(key).is_some_and(|held| held.offset.0 <= offset) && holds(Rule::HeldKeyBlocked)
     }
 
-    /// The keys at or after `first`.
+    /// The keys at or after `first`, in hash order.
     pub fn iter_from(&self, first: KeyHash) -> impl Iterator<Item = (KeyHash, &PausedKey)> {
         self.keys.range(first..).map(|(key, held)| (*key, held))
     }
@@ -52,6 +52,7 @@ impl HeldKeys {
             .filter_map(|(_, key)| Some((*key, self.get(*key)?)))
     }
 
+    /// Holds `key`, replacing any earlier entry, or releases it if `held` is `None`.
     pub fn set(&mut self, key: KeyHash, held: Option<PausedKey>) {
         if let Some(old) = self.keys.remove(&key) {
             self.by_offset.remove(&(old.offset.0, key));

@@ -1,6 +1,8 @@
 //! The content of a snapshot of a retry log. It writes every row again, and then reads the old part of the log to carry its
 //! live copies forward. [`crate::state_log::Snapshots`] decides when each part is written.
 //!
+//! A copy is a log entry with the content of a parked or dead-lettered message. It is live while a row refers to it.
+//!
 //! Invariant 1: each row that exists at `SnapshotEnd` was written after `SnapshotStart`, either by the snapshot or by a
 //! transition. A replay can therefore begin at or anywhere before `SnapshotStart`.
 
@@ -57,6 +59,7 @@ impl SnapshotWriter {
 
     /// Starts a snapshot with its `SnapshotStart` entry.
     pub fn start(&mut self, entry: Entry, state: &mut State, cx: &mut ShareContext) {
+        // Earlier transitions are flushed first, so that `SnapshotStart` begins a batch.
         state.flush(cx);
         let start = state.journal.next_offset;
         state.write(entry);
@@ -78,6 +81,7 @@ impl SnapshotWriter {
             window_end: state.window.end(),
             last_parked: state.parked.last_offset(),
             last_settlement: state.progress.last_settlement,
+            // An empty range, whose bounds the first call of `include` replaces.
             copies: Range { start, end: 0 },
         });
     }
@@ -111,6 +115,7 @@ impl SnapshotWriter {
         // The read waits for the commit of all earlier appends, which paces the copies that its response writes.
         let bytes_max = cx.settings.read_bytes.min(cx.settings.work_bytes);
         self.reader.read(snapshot.copies.start, bytes_max, cx);
+        // Without rows, this call has written nothing and only waits for the read.
         if had_rows {
             Progress::Written
         } else {
@@ -134,12 +139,14 @@ impl SnapshotWriter {
                 Ok(())
             })
         });
+        // A response that is corrupt or makes no progress is read again after a backoff.
         if result.is_err() || copies.start == read.offset {
             self.reader.fail(cx);
         }
     }
 }
 
+/// Writes the entry at `log_offset` again if it is a live copy. A paused message has no copy.
 fn carry_forward(log_offset: u64, entry: Entry, state: &mut State) {
     let live = match &entry {
         Entry::Parked(.., message) => {
@@ -215,6 +222,7 @@ impl Snapshot {
         }
     }
 
+    /// Extends `copies` to a live copy, unless it was written after the snapshot started.
     fn include(&mut self, CopyRef { log_offset, .. }: CopyRef) {
         if log_offset < self.start {
             self.copies = self.copies.start.min(log_offset)..self.copies.end.max(log_offset + 1);

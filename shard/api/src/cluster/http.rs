@@ -57,7 +57,8 @@ pub(crate) async fn cluster_health(context: &RequestContext) -> Result<HttpRespo
 /// Responds once the change is committed to the metadata. The resulting
 /// work continues in the background.
 pub(crate) async fn change_cluster(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
-    // The variants of a change are buffered while they are parsed, which multiplies their size.
+    // Only an operator gets as far as parsing: serde buffers an internally tagged enum such as
+    // `ClusterChange`, which takes several times the size of the body.
     context.service.require_operator()?;
     let body = context.read_json().await?;
     let change: ClusterChange = body.parse()?;
@@ -66,10 +67,12 @@ pub(crate) async fn change_cluster(context: &mut RequestContext) -> Result<HttpR
         .cluster()
         .plan_commands(|_, _| match change.partition() {
             Some((name, index)) => {
-                if !service
+                let is_retry_topic = service
                     .topics()
-                    .read_administered(name, |topic| topic.is_retry_topic())?
-                {
+                    .read_administered(name, |topic| topic.is_retry_topic())?;
+                // `require` reports an unknown partition in more detail than `admin_command`, but
+                // does not find retry topics.
+                if !is_retry_topic {
                     service.partitions().require(name, index)?;
                 }
                 service

@@ -98,7 +98,8 @@ impl Snapshot {
         )
     }
 
-    /// Returns one sample per core for each counter for which `labels` returns a label set.
+    /// Returns one sample per core for each counter for which `labels` returns a label set. With an
+    /// empty set, the sample has only the `core` label.
     pub(super) fn counter_samples<'s>(
         &'s self,
         labels: impl Fn(Counter) -> Option<Labels> + Copy + 's,

@@ -7,11 +7,13 @@ use corelog_net::http::{HttpResponse, Problem};
 use crate::fetch::http::search::{Found, read_page};
 use crate::http::context::{RequestContext, offload_if_large};
 
+/// Searches for one page of messages, and reports the state of each in the groups of the topic.
 pub(crate) async fn trace_messages(
     context: &mut RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
     let service = context.service.clone();
+    // Access is checked before the body is read, so that a denial precedes any error in the body.
     service
         .topics()
         .read_for(TopicAccess::Read, topic, |_| ())?;
@@ -25,6 +27,7 @@ pub(crate) async fn trace_messages(
     if query.includes_removed {
         context.reserve_entries(query.partitions.len()).await?;
     }
+    // The body has been parsed, so its memory is released before the search.
     context.body_reservation = None;
 
     let Found {
@@ -33,7 +36,7 @@ pub(crate) async fn trace_messages(
         ..
     } = read_page(context, topic, &request.search).await?;
     let stored = page.messages.drain(..).map(subject).collect();
-    // The reads of the trace wait for the same pool.
+    // The reads of the trace wait for the same memory pool, so they could wait for this reservation.
     drop(reservation);
     let (trace, reservation) = service.traces().trace(&query, stored).await?;
     let bytes = reservation.bytes();

@@ -65,6 +65,7 @@ pub(super) async fn append(sample: &Sample, directory: &Path) -> io::Result<CpuU
     Ok(cost)
 }
 
+/// A log whose disk requests are executed one at a time, in the order in which it issues them.
 struct LogOnDisk {
     log: Log,
     disk: Disk,
@@ -75,7 +76,8 @@ impl LogOnDisk {
     async fn open(directory: &Path) -> io::Result<Self> {
         let mut queue = RequestList::default();
         let settings = LogSettings::default();
-        let log = Log::open(PARTITION, LogId([1; 16]), false, settings, &mut queue);
+        let initialized = false;
+        let log = Log::open(PARTITION, LogId([1; 16]), initialized, settings, &mut queue);
         let mut log = Self {
             log,
             disk: Disk::new(directory, FILES_OPEN),

@@ -14,6 +14,7 @@ use crate::quotas::{ConnectionPermit, Prepayment, RequestKind, RequestPermit};
 use crate::service::Service;
 
 /// Admits a request before its body is read. The caller holds the result while it handles the request.
+/// It is `None` for an exempt or essential request, which needs no permit.
 pub(super) async fn admit<'a>(
     service: &'a Service,
     connection: &Cell<Option<ConnectionPermit>>,
@@ -33,15 +34,20 @@ pub(super) async fn admit<'a>(
     });
     let meter = service.meter();
     let is_exempt = kind == RequestKind::Exempt;
-    if is_exempt && (service.is_operator() || service.principal().version.is_none()) {
+    let is_anonymous = service.principal().version.is_none();
+    if is_exempt && (service.is_operator() || is_anonymous) {
         return Ok(None);
     }
     if let Err(rejection) = meter.admit_connection(connection).await {
+        // An exempt request is still served at the connection quota, so that the tenant can inspect
+        // and reduce its usage, but its connection does not stay open.
         context.closes_connection = true;
         if !is_exempt {
             return Err(rejection);
         }
     }
+    // The remaining exempt requests are not rejected either, but beyond the connection's allowance
+    // they wait for the CPU quota.
     let kind = if is_exempt {
         RequestKind::Essential
     } else {
