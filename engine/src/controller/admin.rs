@@ -421,7 +421,13 @@ fn switch_mode(
     is_on: bool,
     view: &View<'_>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
-    let from = find_broker(broker, view)?.mode;
+    let registration = find_broker(broker, view)?;
+    let from = registration.mode;
+    if from != mode && registration.is_decommissioned() {
+        return reject(format!(
+            "broker {broker} is removed; to use it again, start it and run `corelog cluster decommission {broker} --cancel`"
+        ));
+    }
     if from != mode
         && let Some(command) = from.command()
     {

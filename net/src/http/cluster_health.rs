@@ -272,11 +272,14 @@ impl ClusterHealth {
             if let Some(command) = broker.mode.command()
                 && !broker.is_decommissioned()
             {
-                self.add(
-                    HealthStatus::Healthy,
-                    format!("broker {id} is {}", broker.mode),
-                    format!("if that is no longer intended, run `corelog cluster {command} {id} --cancel`"),
+                let mut remedy = format!(
+                    "if that is no longer intended, run `corelog cluster {command} {id} --cancel`"
                 );
+                if broker.is_decommissioning() {
+                    remedy += "; otherwise stop it once `corelog cluster status` says that it can be shut down";
+                }
+                let problem = format!("broker {id} is {}", broker.mode);
+                self.add(HealthStatus::Healthy, problem, remedy);
             }
         }
     }

@@ -91,7 +91,7 @@ fn move_leaders(brokers: &AdminClient, id: u32, output: &Output) -> Result<Clust
             return Err(Failure::new(format!(
                 "broker {id} still leads {remaining}, for which no other broker is eligible and in \
                  sync. The drain remains in effect; check `corelog cluster health`, and look for \
-                 topics with one replica"
+                 topics with one replica and for other drained brokers"
             )));
         }
         thread::sleep(POLL_INTERVAL);
