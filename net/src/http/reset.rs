@@ -113,11 +113,9 @@ pub fn resolve_target(
 pub fn reset_out_of_range(request: &ResetRequest, retained: &[RetainedRange]) -> HttpResponse {
     let detail = match request.target {
         ResetTarget::TimeMs(time_ms) => format!(
-            "no offsets were reset: records at time {time_ms} may already have been deleted; \
-             see `retained` for the available offsets"
+            "no offsets were reset: records at time {time_ms} may already have been deleted"
         ),
-        _ => "no offsets were reset: the offset is out of range; see `retained` for the available offsets"
-            .to_owned(),
+        _ => "no offsets were reset: the offset is out of range".to_owned(),
     };
     Problem::rejected(Rejection::OffsetOutOfRange(None))
         .with_detail(detail)

@@ -286,7 +286,9 @@ fn explain_problem(problem: &Problem) -> String {
         }
         "group_id_not_found" => "`corelog group list` shows the existing groups",
         "not_paused" => "`corelog group paused` shows the paused keys",
-        "non_empty_group" => "stop its consumers first, and let their leases expire",
+        "non_empty_group" if !message.contains("stop them first") => {
+            "stop its consumers first, and let their leases expire"
+        }
         "unknown_tenant" => "`corelog tenant list` shows the existing tenants",
         "unknown_user" => "`corelog user list` shows the existing users",
         _ if message.contains("requires TLS") => "pass --profile, --ca-file or --tls",
