@@ -188,9 +188,10 @@ impl Round<'_> {
         let before = self
             .hold_when_idle(Hold::ReplicationTo(self.victim))
             .await?;
+        // This comes first, because a leader that gets no acknowledgments is soon replaced.
+        let records = self.wait_for_uncommitted().await?;
         let is_replicated = async || Ok(self.follower_bytes().await? > before.log_bytes);
         wait_until("a follower to store a batch", is_replicated).await?;
-        let records = self.wait_for_uncommitted().await?;
         let failover = self.crash_with_duplicates().await?;
         Ok(format!(
             "the leader died with {records} unacknowledged records, which had begun to reach a follower; {failover}"
