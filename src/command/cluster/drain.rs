@@ -7,7 +7,7 @@ use corelog_api::cluster::{Cluster, ClusterChange};
 use corelog_api::operations;
 use corelog_client::admin::AdminClient;
 
-use super::wait::{find_broker, stop_problem};
+use super::wait::{find_broker, poll_until_stoppable, stop_problem};
 use super::{DrainArguments, status, submit_change};
 use crate::failure::Failure;
 use crate::output::Output;
@@ -52,16 +52,12 @@ pub(super) fn run(arguments: &DrainArguments, output: &Output) -> Result<(), Fai
 
 fn check_stoppable(brokers: &AdminClient, id: u32, remedy: &str) -> Result<Cluster, Failure> {
     let started_at = Instant::now();
-    loop {
-        let status = status(brokers)?;
-        let Some(problem) = stop_problem(find_broker(&status, id)?) else {
-            return Ok(status);
-        };
+    poll_until_stoppable(brokers, Some(id), |problem| {
         if started_at.elapsed() >= BLOCKER_TIMEOUT {
             return Err(Failure::new(format!("{problem}. {remedy}")));
         }
-        thread::sleep(POLL_INTERVAL);
-    }
+        Ok(())
+    })
 }
 
 fn move_leaders(brokers: &AdminClient, id: u32, output: &Output) -> Result<Cluster, Failure> {

@@ -4,6 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use corelog_api::cluster::{Broker, BrokerState, Cluster};
+use corelog_client::admin::AdminClient;
 
 use super::{WaitArguments, status};
 use crate::failure::Failure;
@@ -13,7 +14,7 @@ use crate::output::Output;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Required number of consecutive healthy polls. A broker that restarted with an empty disk appears
-/// in sync until the partition leaders detect the loss.
+/// in sync until the partition leaders detect the loss, and its full disk is unknown until its next report.
 const HEALTHY_POLLS_REQUIRED: u32 = 3;
 
 /// Waits until the given broker can be stopped, or else until all brokers are up and any one of them can.
@@ -35,7 +36,10 @@ pub(super) fn wait(arguments: &WaitArguments, output: &Output) -> Result<(), Fai
         Ok(())
     };
     let status = loop {
-        match poll_until_stoppable(arguments, &mut report) {
+        let brokers = arguments.connection.discover();
+        match brokers
+            .and_then(|brokers| poll_until_stoppable(&brokers, arguments.broker, &mut report))
+        {
             Err(failure) if failure.is_unreachable => report(failure.message)?,
             result => break result?,
         }
@@ -47,15 +51,16 @@ pub(super) fn wait(arguments: &WaitArguments, output: &Output) -> Result<(), Fai
     })
 }
 
-fn poll_until_stoppable(
-    arguments: &WaitArguments,
+/// Polls until `broker`, or else any broker, can be stopped. `report` gets each reason against it, and may end the wait.
+pub(super) fn poll_until_stoppable(
+    brokers: &AdminClient,
+    broker: Option<u32>,
     mut report: impl FnMut(String) -> Result<(), Failure>,
 ) -> Result<Cluster, Failure> {
-    let brokers = arguments.connection.discover()?;
     let mut healthy_polls = 0;
     loop {
-        let status = status(&brokers)?;
-        let problem = match arguments.broker {
+        let status = status(brokers)?;
+        let problem = match broker {
             Some(id) => stop_problem(find_broker(&status, id)?),
             None => first_problem(&status),
         };

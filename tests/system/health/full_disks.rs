@@ -39,6 +39,7 @@ fn full_broker_starts_votes_and_deletes(
         wait_for_health(&zones.brokers[2], 3, problem);
         wait_for_ballast();
     }
+    wait_for_health(&zones.brokers[0], 3, problem);
     assert_ne!(cli(&[&zones.brokers[0]], "cluster drain 2").0, 0);
 
     fill(&disk).unwrap();
