@@ -30,10 +30,8 @@ pub struct Entry {
 pub struct Space {
     /// The total size in bytes.
     pub total_bytes: u64,
-    /// The free bytes available to any user.
+    /// The free bytes available to this process.
     pub available_bytes: u64,
-    /// The free bytes including those that the file system reserves for root.
-    pub free_bytes: u64,
     /// The number of inodes. Zero if the file system has no such limit.
     pub total_inodes: u64,
     /// The free inodes available to this process.
@@ -297,7 +295,6 @@ pub fn space_blocking(path: &Path) -> io::Result<Space> {
     Ok(Space {
         total_bytes: u64::from(stat.f_blocks).saturating_mul(stat.f_frsize.into()),
         available_bytes: u64::from(stat.f_bavail).saturating_mul(stat.f_frsize.into()),
-        free_bytes: u64::from(stat.f_bfree).saturating_mul(stat.f_frsize.into()),
         total_inodes: stat.f_files.into(),
         available_inodes: stat.f_favail.into(),
     })

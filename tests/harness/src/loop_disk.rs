@@ -23,10 +23,19 @@ impl LoopDisk {
     /// # Errors
     /// Fails if the process lacks privileges or a required program is missing.
     pub fn mount() -> io::Result<Self> {
+        Self::mount_with_root_reserve(5)
+    }
+
+    /// Like [`LoopDisk::mount`], with this percentage of the blocks reserved for root.
+    ///
+    /// # Errors
+    /// See [`LoopDisk::mount`].
+    pub fn mount_with_root_reserve(percent: u8) -> io::Result<Self> {
         let disk = Self(Scratch::new("loop-disk")?);
+        let reserve = format!("-m{percent}");
         File::create(disk.0.path().join("image"))?.set_len(IMAGE_BYTES)?;
         fs::create_dir(disk.path())?;
-        disk.run("mkfs.ext4", &["-q", "-b4096", "-N16384", "image"])?;
+        disk.run("mkfs.ext4", &["-q", "-b4096", "-N16384", &reserve, "image"])?;
         disk.run("mount", &["-o", "loop", "image", "volume"])?;
         Ok(disk)
     }

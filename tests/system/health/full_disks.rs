@@ -15,7 +15,8 @@ fn full_broker_starts_votes_and_deletes(
     problem: &str,
     ballast_files_min: usize,
 ) {
-    let disk = LoopDisk::mount().unwrap();
+    // The filler belongs to root, so freed blocks would first replenish a reserve for root.
+    let disk = LoopDisk::mount_with_root_reserve(0).unwrap();
     let data = disk.path().join("data");
     let (mut zones, _) = start(|index, spec| {
         spec.data_directory = (index == 2).then(|| data.clone());

@@ -13,7 +13,6 @@ use std::path::{Path, PathBuf};
 
 use corelog_runtime::directory::{Space, space_blocking};
 use rustix::fs::{FallocateFlags, fallocate};
-use rustix::process::geteuid;
 
 /// The directory of the files.
 const BALLAST_NAME: &str = "ballast";
@@ -31,13 +30,7 @@ fn file_bytes(space: Space) -> u64 {
 }
 
 fn has_free(space: Space, bytes: u64, inodes: u64) -> bool {
-    // ext4 gives freed blocks to its reserve for root first, where only a broker that runs as root finds them.
-    let usable_bytes = if geteuid().is_root() {
-        space.free_bytes
-    } else {
-        space.available_bytes
-    };
-    usable_bytes >= bytes && (space.total_inodes == 0 || space.available_inodes >= inodes)
+    space.available_bytes >= bytes && (space.total_inodes == 0 || space.available_inodes >= inodes)
 }
 
 fn file_path(root: &Path, index: u64) -> PathBuf {
@@ -70,12 +63,6 @@ fn release(root: &Path, space: Space, indexes: impl IntoIterator<Item = u64>) ->
         free_inodes = space.available_inodes,
         "the disk has run out of free {missing}; releasing reserved space"
     );
-    if space.available_bytes == 0 && !geteuid().is_root() {
-        tracing::warn!(
-            drive = %root.display(),
-            "if root has filled the disk, ext4 keeps the released space for root; `tune2fs -m 0 DEVICE` lifts that at once"
-        );
-    }
     // ext4 reuses the blocks only after the removal is committed.
     File::open(root.join(BALLAST_NAME))?.sync_all()
 }
