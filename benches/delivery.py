@@ -25,7 +25,7 @@ from targets import header, missed, row
 from workloads import build_load, load
 
 GROUPS = (f"group-{number}" for number in itertools.count())
-PAUSE_KEY = {"corelog.on_failure": "pause-key"}
+KEY_ORDER = {"corelog.order": "key"}
 
 
 def start_corelog(*flags, zones=None):
@@ -71,7 +71,7 @@ def strict():
     records = 50_000
     header("`consume --share`", "messages per second", "messages per disk write")
     with start_corelog(zones=ARGUMENTS.zones) as corelog:
-        corelog.call("topics", name="load", partitions=1, settings={"corelog.key_order": "strict"})
+        corelog.call("topics", name="load", partitions=1, settings={"corelog.order": "key"})
         load(corelog.bootstrap, "publish", records=records, keys=100, record_bytes=100)
         [before], started = corelog.totals("corelog_disk_writes_total"), time.monotonic()
         run(ARGUMENTS.release / "corelog", "consume", "load", "--share", f"--group={next(GROUPS)}", "--from=earliest",
@@ -82,7 +82,7 @@ def strict():
 
 def ordered():
     with start_corelog(zones=ARGUMENTS.zones) as corelog:
-        corelog.call("topics", name="load", partitions=1, settings=PAUSE_KEY | {"corelog.retry.backoff.ms": "100"})
+        corelog.call("topics", name="load", partitions=1, settings=KEY_ORDER | {"corelog.retry.backoff.ms": "100"})
         load(corelog.bootstrap, "publish", records=200_000, keys=10_000)
 
         def rate(workers, poisoned_percent, seconds):
@@ -101,7 +101,7 @@ def parked():
     # A small tail cache, because it would otherwise account for most of the growth.
     with start_corelog("--tail-cache-bytes-per-core=4MiB") as corelog:
         address, group = corelog.bootstrap, next(GROUPS)
-        corelog.call("topics", name="load", partitions=1, settings=PAUSE_KEY)
+        corelog.call("topics", name="load", partitions=1, settings=KEY_ORDER)
         load(address, "publish", records=100_000, keys=100_000, record_bytes=100)
         load(address, "publish", records=1_000_000, keys=1_000_000, key_prefix="later-", record_bytes=100, delay_ms=3_600_000)
         before = corelog.resident_mb("VmRSS")

@@ -33,7 +33,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let bootstrap = bootstrap.unwrap_or_else(|_| "127.0.0.1:9092".to_owned());
     let mut client = Client::connect(&bootstrap, ClientSettings::default()).await?;
     let topic = NewTopic {
-        configs: vec![("corelog.on_failure".into(), "pause-key".into())],
+        configs: vec![("corelog.order".into(), "key".into())],
         ..NewTopic::new("invoices", 1)
     };
     match client.create_topic(&topic).await {

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Keeps the latest {"status": "paid"} of each key of a topic with corelog.on_failure=converge-by-version.
+"""Keeps the latest {"status": "paid"} of each key of a topic with corelog.order=version.
 
 A retry can arrive after a newer message of its key. A row is therefore replaced only by a higher version.
 """
@@ -15,7 +15,7 @@ worker = Worker(__doc__, """
 
 def update(message):
     if not (version := message.get("version")):
-        sys.exit("the messages have no version; set corelog.on_failure=converge-by-version on the topic")
+        sys.exit("the messages have no version; set corelog.order=version on the topic")
     if message.get("message_key") is None:
         raise InvalidMessage("the message has no text key")
     (status,) = fields(message, status=str)

@@ -6,7 +6,7 @@ import { run, until } from "./browser.mjs";
 await run(async ({ page, api, open, follow, see, seeAll, click, fill, card, dialog }) => {
   const publish = (messages) => api("POST", "topics/orders/messages:publish", { messages });
   const seePayloads = (payloads) => seeAll("td.preview", payloads);
-  await api("POST", "topics", { name: "orders", partitions: 1, settings: { "corelog.on_failure": "pause-key" } });
+  await api("POST", "topics", { name: "orders", partitions: 1, settings: { "corelog.order": "key" } });
   await publish([
     { message_key: "alice", payload: "hat", message_id: "order-1", headers: { source: "web:1" } },
     { message_key: "alice", payload: "scarf", headers: { source: "app" } },

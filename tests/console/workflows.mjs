@@ -34,7 +34,7 @@ await run(async ({ page, api, send, open, follow, see, click, fill, card, dialog
   await follow("Topics");
   await click("Create topic");
   await fill("Name", "orders");
-  await fill("Settings, one per line", "corelog.on_failure=pause-key\ncorelog.retry.max.attempts=2");
+  await fill("Settings, one per line", "corelog.order=key\ncorelog.retry.max.attempts=2");
   await click("Create");
   await see("No key is hot");
   await follow("Messages");
@@ -125,7 +125,7 @@ await run(async ({ page, api, send, open, follow, see, click, fill, card, dialog
 
   // At one message per second, this redrive outlasts the test.
   const jobs = Array.from({ length: 500 }, () => ({ payload: "job" }));
-  await api("POST", "topics", { name: "jobs", partitions: 1, settings: { "corelog.on_failure": "dead-letter" } });
+  await api("POST", "topics", { name: "jobs", partitions: 1, settings: { "corelog.order": "none" } });
   await api("POST", "topics/jobs/messages:publish", { messages: jobs });
   await until("the failed jobs", async () => {
     const { messages } = await api("POST", "groups/workers/messages:fetch", { topic: "jobs", lease_ms: 600_000 });

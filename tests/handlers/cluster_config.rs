@@ -293,7 +293,7 @@ fn raised_rate_limit_ends_the_wait_for_the_previous_one() {
 #[test]
 fn rejected_subscription_creates_no_group() {
     let fixture = Fixture::standalone();
-    let group = Group::create(&fixture, "orders", 2, "dead-letter");
+    let group = Group::create(&fixture, "orders", 2, "none");
     fixture.publish("orders", &[("key", "poison")]);
     fixture.nack("orders", &group.lease(1), "permanent", "invalid");
     group.wait_listed(1);

@@ -26,7 +26,7 @@ fn one_change_cannot_fragment_the_slot_table() {
 #[test]
 fn http_reader_starts_each_added_partition_at_its_first_message() {
     let fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, json!({ "corelog.key_order": "strict" }));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
     let key = key_of(3, 4);
     fixture.publish("t", &[(&key, "1")]);
     grow(&fixture, 2);
@@ -47,7 +47,7 @@ fn http_reader_starts_each_added_partition_at_its_first_message() {
 #[test]
 fn negative_commit_does_not_drain_a_source() {
     let fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, json!({ "corelog.key_order": "strict" }));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
     fixture.publish("t", &[(&key_of(1, 2), "1")]);
     grow(&fixture, 2);
     let mut kafka = fixture.broker().kafka().unwrap();
@@ -60,8 +60,7 @@ fn negative_commit_does_not_drain_a_source() {
 #[test]
 fn every_kind_of_group_drains_the_source_first() {
     let fixture = Fixture::standalone();
-    let settings =
-        json!({ "corelog.partitioner": "routed", "corelog.on_failure": "pause-partition" });
+    let settings = json!({ "corelog.partitioner": "routed", "corelog.order": "partition" });
     fixture.create_topic("t", 1, settings);
     fixture.publish("t", &[("k", "1"), ("k", "2")]);
     let bootstrap = fixture.cluster.addresses().join(",");

@@ -26,7 +26,7 @@ fn restore_rejects_settings_that_would_delete_its_records() {
     target.post("/v1/store:restore", body.clone());
     for (settings, name) in [
         (json!({}), "retention.ms"),
-        (json!({ "corelog.key_order": "strict" }), "slot table"),
+        (json!({ "corelog.order": "key" }), "slot table"),
         (
             json!({ "remote.storage.enable": "false" }),
             "remote.storage",

@@ -170,7 +170,7 @@ fn checked_key_reads_only_its_partitions_after_growth() {
     let fixture = Fixture::standalone();
     let keys = ["ada", "bob", "cyd", "dee", "eve", "fay"];
     for topic in ["auto", "crc32", "fnv1a", "routed"] {
-        let settings = json!({ "corelog.key_order": "strict", "corelog.partitioner": topic });
+        let settings = json!({ "corelog.order": "key", "corelog.partitioner": topic });
         fixture.create_topic(topic, 4, settings);
         fixture.publish(topic, &keys.map(|key| (key, "before")));
         grow(&fixture, topic, 8);
@@ -211,7 +211,7 @@ fn unchecked_key_is_found_under_every_partitioner_and_count() {
     grow(&fixture, "orders", 12);
     publish_with_each_hash(12);
     // A later contract says nothing about the stored keys.
-    alter(json!({ "corelog.key_order": "strict", "corelog.partitioner": "crc32" }));
+    alter(json!({ "corelog.order": "key", "corelog.partitioner": "crc32" }));
     let (found, last) = fixture.search("orders", by_key("ada"));
     assert_eq!((found.len(), &last["scope"]), (6, &json!("likely_key")));
     assert!(last["progress"]["partitions"].as_u64() <= Some(6));
@@ -276,7 +276,7 @@ fn search_tells_the_outcome_of_transactions() {
 #[test]
 fn kafka_record_has_one_id_and_one_envelope_in_every_read() {
     let fixture = Fixture::standalone();
-    let group = Group::create(&fixture, "orders", 2, "dead-letter");
+    let group = Group::create(&fixture, "orders", 2, "none");
     let mut kafka = fixture.broker().kafka().unwrap();
     let (producer_id, producer_epoch) =
         wait::for_value("a producer id", || kafka.init_producer().ok());

@@ -323,10 +323,10 @@ fn topic_alter_is_atomic() {
     assert_eq!(shell.partition_count("orders"), 4);
     assert_eq!(shell.setting("orders", "retention.ms"), "3600000");
 
-    let strict = "topic alter orders --partitions 5 --config corelog.key_order=strict";
-    assert!(shell.run_failing(strict).contains("multiple of 4"));
+    let ordered = "topic alter orders --partitions 5 --config corelog.order=key";
+    assert!(shell.run_failing(ordered).contains("multiple of 4"));
     assert_eq!(shell.partition_count("orders"), 4);
-    assert_ne!(shell.setting("orders", "corelog.key_order"), "strict");
+    assert_ne!(shell.setting("orders", "corelog.order"), "key");
 
     shell.run("topic alter orders --delete-config retention.ms", "");
     assert_eq!(shell.setting("orders", "retention.ms"), before);

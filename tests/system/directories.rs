@@ -360,7 +360,7 @@ fn assert_compacted_topic(broker: &Broker) {
 fn populate_share_group(broker: &Broker) {
     let mut http = broker.http().unwrap();
     for name in ["jobs", "failed-jobs"] {
-        let settings = json!({ "retention.ms": "-1", "corelog.on_failure": "pause-key" });
+        let settings = json!({ "retention.ms": "-1", "corelog.order": "key" });
         http.post(
             "/v1/topics",
             &json!({ "name": name, "partitions": 1, "settings": settings }),

@@ -57,7 +57,7 @@ fn running_group_reads_the_added_partitions_of_a_topic_that_gets_its_contract_la
         if restarts {
             fixture.restart();
         }
-        let settings = json!({ "settings": { "corelog.key_order": "strict" } });
+        let settings = json!({ "settings": { "corelog.order": "key" } });
         fixture.call("PATCH", "/v1/topics/t", &settings);
         grow(&fixture, 2);
         fixture.publish("t", &[(&key, "new")]);
@@ -76,7 +76,7 @@ fn added_partition_has_no_start_offset_while_its_log_start_is_unknown() {
     let mut fixture = Fixture::zones();
     let cluster = &fixture.cluster;
     cluster.create_topic_with_replicas("t", 1, 1).unwrap();
-    let settings = json!({ "settings": { "corelog.key_order": "strict" } });
+    let settings = json!({ "settings": { "corelog.order": "key" } });
     fixture.call("PATCH", "/v1/topics/t", &settings);
     grow(&fixture, 2);
     fixture.publish("t", &[(&key_of(1, 2), "new")]);

@@ -195,7 +195,7 @@ fn mirror_preserves_offsets_ids_groups_settings_and_payloads() {
         ],
     );
 
-    source.create_topic("jobs", 1, json!({ "corelog.on_failure": "pause-key" }));
+    source.create_topic("jobs", 1, json!({ "corelog.order": "key" }));
     let settings = json!({ "settings": { "share.auto.offset.reset": "earliest" } });
     source.call("PATCH", "/v1/groups/workers/settings", &settings);
     source.publish("jobs", &[("a", "done"), ("b", "poison"), ("b", "waiting")]);
@@ -329,7 +329,7 @@ fn switchover_loses_nothing_in_either_direction() {
 fn switchover_repeats_the_messages_of_a_moved_key_in_order() {
     let east = Fixture::standalone();
     let west = Fixture::standalone();
-    east.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    east.create_topic("t", 1, json!({ "corelog.order": "key" }));
     let paused = key_of(0, 2);
     let moved = key_of(1, 2);
     east.publish("t", &[(&paused, "poison"), (&moved, "first")]);
@@ -361,7 +361,7 @@ fn switchover_repeats_a_skipped_message_only_if_that_is_accepted() {
         )
     };
     for topic in ["accepted", "resumed"] {
-        east.create_topic(topic, 1, json!({ "corelog.on_failure": "pause-key" }));
+        east.create_topic(topic, 1, json!({ "corelog.order": "key" }));
         east.publish(topic, &[("a", "paused"), ("b", "skipped")]);
         east.nack("g", &east.lease("g", topic, 2), "permanent", "invalid");
         skip(topic, "b");
@@ -389,7 +389,7 @@ fn switchover_repeats_a_skipped_message_only_if_that_is_accepted() {
 fn switchover_ignores_skips_and_resets_that_it_would_not_repeat() {
     let east = Fixture::standalone();
     let west = Fixture::standalone();
-    east.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    east.create_topic("t", 1, json!({ "corelog.order": "key" }));
     let pause = |payload| {
         east.publish("t", &[("a", payload)]);
         east.nack("g", &east.lease("g", "t", 1), "permanent", "invalid");
@@ -635,8 +635,7 @@ fn promotion_extends_a_partition_to_its_cutover_offset() {
     let east = Fixture::standalone();
     let west = Fixture::standalone();
     // Under this contract, the added partition waits until its source has reached the cutover offset.
-    let configs =
-        json!({ "corelog.partitioner": "routed", "corelog.on_failure": "pause-partition" });
+    let configs = json!({ "corelog.partitioner": "routed", "corelog.order": "partition" });
     east.create_topic("orders", 1, configs);
     east.publish("orders", &[("a", "copied")]);
     // The open transaction keeps the mirror of partition 0 below the cutover offset.

@@ -30,7 +30,7 @@ fn items(array: &Value) -> &[Value] {
 #[test]
 fn stale_publishes_are_rejected_or_recognized_as_duplicates() {
     let mut fixture = Fixture::standalone();
-    fixture.create_topic("t", 2, json!({ "corelog.key_order": "strict" }));
+    fixture.create_topic("t", 2, json!({ "corelog.order": "key" }));
     let key = key_of(2, 4);
     let mut request = fixture.post("/v1/producers", json!({}));
     request["messages"] =
@@ -90,19 +90,17 @@ fn stale_publishes_are_rejected_or_recognized_as_duplicates() {
 
 #[test]
 fn paused_partition_lets_only_an_idempotent_producer_retry() {
-    check_retries_during_a_pause("-c corelog.key_order=strict");
+    check_retries_during_a_pause("-c corelog.order=key");
 }
 
 #[test]
 fn paused_versioned_partition_lets_only_an_idempotent_producer_retry() {
-    check_retries_during_a_pause("-c corelog.on_failure=converge-by-version");
+    check_retries_during_a_pause("-c corelog.order=version");
 }
 
 #[test]
 fn paused_routed_partition_lets_only_an_idempotent_producer_retry() {
-    check_retries_during_a_pause(
-        "-c corelog.on_failure=converge-by-version -c corelog.partitioner=routed",
-    );
+    check_retries_during_a_pause("-c corelog.order=version -c corelog.partitioner=routed");
 }
 
 fn check_retries_during_a_pause(settings: &str) {
@@ -156,7 +154,7 @@ fn check_retries_during_a_pause(settings: &str) {
 #[test]
 fn consume_reaches_the_end_of_added_partitions_before_it_exits() {
     let fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, json!({ "corelog.key_order": "strict" }));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
     let key = key_of(1, 2);
     fixture.publish("t", &[(&key, "1")]);
     grow(&fixture, 2);
@@ -433,7 +431,7 @@ impl Load {
 /// Grows from 4 to 16 partitions in two cutovers, and kills the controller's broker right after each request.
 fn grow_under_load(mut fixture: Fixture, partitioner: &str, first_total: u64) {
     let settings = json!({
-        "corelog.key_order": "strict",
+        "corelog.order": "key",
         "corelog.partitioner": partitioner,
         "corelog.retry.max.attempts": "1000",
         "corelog.retry.backoff.ms": "10",
@@ -539,7 +537,7 @@ fn keys_stay_ordered_while_a_murmur2_topic_grows() {
 #[ignore = "requires the full client matrix"]
 fn kafka_consumers_drain_the_source_first() {
     let fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, json!({ "corelog.key_order": "strict" }));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
     let key = key_of(1, 2);
     fixture.publish("t", &[(key.as_str(), "old"); 100]);
     grow(&fixture, 2);

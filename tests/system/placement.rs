@@ -132,11 +132,7 @@ fn all_clients_follow_sarama_in_three_zones() {
 #[test]
 fn conflict_stores_nothing_and_is_explained() {
     let fixture = Fixture::standalone();
-    fixture.create_topic(
-        "t",
-        6,
-        json!({ "corelog.on_failure": "converge-by-version" }),
-    );
+    fixture.create_topic("t", 6, json!({ "corelog.order": "version" }));
     let key = disputed_keys(6).next().unwrap();
     publish_over_http(&fixture, &key);
     let foreign = partition(KeyHash::Crc32, &key, 6);
@@ -196,7 +192,7 @@ fn checks_start_with_the_contract() {
     assert_eq!(KeyHash::ALL.map(publish), [true; 3]);
     assert_eq!(fixture.get(TOPIC).get("placement"), None);
     let warning = "were not checked";
-    let altered = corelog(&fixture, "topic alter t -c corelog.on_failure=pause-key");
+    let altered = corelog(&fixture, "topic alter t -c corelog.order=key");
     assert!(altered.contains(warning), "{altered}");
     let altered = corelog(&fixture, "topic alter t -c retention.ms=2d");
     assert!(!altered.contains(warning), "{altered}");

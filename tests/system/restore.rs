@@ -578,7 +578,7 @@ fn restore_keeps_the_partitioner_that_placed_the_keys() {
     let settings = json!({
         "remote.storage.enable": "true",
         "segment.bytes": "65536",
-        "corelog.key_order": "strict",
+        "corelog.order": "key",
     });
     source.create_topic("events", 6, settings);
     // CRC-32 and FNV-1a choose this partition, and murmur2 does not.
@@ -610,7 +610,7 @@ fn restore_has_the_last_state_of_an_idle_topic() {
         "segment.bytes": "65536",
         "retention.ms": "600000",
         "corelog.partitioner": "routed",
-        "corelog.key_order": "strict",
+        "corelog.order": "key",
     });
     source.create_topic("events", 2, settings);
     publish_segments(&source, 3);

@@ -57,7 +57,7 @@ pub const LAST_ERROR: &str = "corelog.last-error";
 pub const LAST_ERROR_CLASS: &str = "corelog.last-error-class";
 /// Delivery header: the number of redrives, if there were any.
 pub const REDRIVES: &str = "corelog.redrives";
-/// Delivery header under the contract `converge-by-version`: `{slot epoch}:{source offset}`.
+/// Delivery header under `corelog.order=version`: `{slot epoch}:{source offset}`.
 pub const VERSION: &str = "corelog.version";
 
 /// The headers that follow the message's own headers in a dead letter, in this order.

@@ -73,8 +73,8 @@ pub use record::{
 pub use remote_log::{ManifestSummary, RemoteChange, RemoteLog};
 pub use settings::{
     ClusterConfig, ClusterConfigChange, ClusterSetting, Config, ConfigSource, Durability,
-    GroupConfig, GroupSetting, GroupType, Isolation, KeyOrder, ListEdit, OffsetQuery, Partitioner,
-    Setting, SettingDescription, SettingKind, TimestampType, TopicSettings,
+    GroupConfig, GroupSetting, GroupType, Isolation, ListEdit, OffsetQuery, Partitioner, Setting,
+    SettingDescription, SettingKind, TimestampType, TopicSettings,
 };
 pub use size_limit::SizeLimit;
 

@@ -34,6 +34,12 @@ pub const TENANT_REDRIVE_RATE_MAX: u32 = 10_000;
 pub struct RetryPolicy {
     /// The ordering contract.
     pub contract: Contract,
+    /// Whether a dead letter blocks its key or partition until a redrive or a skip. Never set without an ordered contract.
+    pub pauses_after_last_attempt: bool,
+    /// Whether an ordered group waits for an operator when retention has deleted messages that it had not received.
+    pub waits_at_gap: bool,
+    /// How long the group backs off while nearly all messages fail, before attempts count again. Zero turns this off.
+    pub outage_ms_max: u64,
     /// Maximum number of deliveries, including the first.
     pub attempts_max: u32,
     /// The backoff after the first failure. It doubles with each attempt.

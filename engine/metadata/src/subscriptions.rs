@@ -150,6 +150,9 @@ impl Image {
         let reads_committed = config.value(GroupSetting::IsolationLevel) == Some("read_committed");
         Some(RetryPolicy {
             contract: source.settings.contract(),
+            pauses_after_last_attempt: source.settings.pauses_after_last_attempt(),
+            waits_at_gap: source.settings.waits_at_gap(),
+            outage_ms_max: value(&[GroupSetting::OutageMaxMs], Setting::OutageMaxMs)?,
             attempts_max: value(&attempts, Setting::RetryMaxAttempts)? as u32,
             backoff_ms: value(&[GroupSetting::RetryBackoffMs], Setting::RetryBackoffMs)?,
             backoff_max_ms: value(
@@ -243,7 +246,7 @@ impl Image {
         let count = self.retry_topics_on(source.id).count();
         if count > 0 && old != new && (old.is_ordered() || new.is_ordered()) {
             let detail = format!(
-                "cannot change corelog.on_failure of topic {} from {} to {} while {count} group(s) have \
+                "cannot change corelog.order of topic {} from {} to {} while {count} group(s) have \
                  delivery state for it; let them finish, delete them with `corelog group delete`, and retry",
                 source.name,
                 old.name(),

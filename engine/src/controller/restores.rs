@@ -189,7 +189,7 @@ fn check_settings(request: &RestoreRequest, outcome: &RestoreOutcome) -> Result<
     if had_slot_map && outcome.slot_map.is_none() && outcome.settings.contract().needs_cutover() {
         return Err(
             "the original topic placed keys with a slot table that cannot be restored, so the messages of a key would lose \
-             their order; restore it with corelog.key_order=relaxed and corelog.on_failure=dead-letter"
+             their order; restore it with corelog.order=none"
                 .into(),
         );
     }

@@ -36,7 +36,7 @@ pub struct FindCopies {
     /// The exclusive end of their source offsets.
     #[n(0)]
     pub below: Offset,
-    /// The [`secret_hash`] of a key. It narrows the result only under `pause-key`.
+    /// The [`secret_hash`] of a key. It narrows the result only under `corelog.order=key`.
     #[n(1)]
     pub key: Option<u64>,
 }

@@ -397,7 +397,7 @@ impl NotRedriven {
 /// Why a partition delivers no new messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Stall {
-    /// A message failed under the contract `pause-partition`.
+    /// A message failed under `corelog.order=partition`.
     #[n(0)]
     FailedMessage,
     /// The parked messages, the keys or the memory have reached their limit.

@@ -54,7 +54,7 @@ def word_count(cluster, program):
 
 def word_count_after_cutover(cluster, program):
     """The new application has committed nothing, so an ordinary group would not get the added partitions yet."""
-    cluster.create("lines", {"corelog.key_order": "strict", "corelog.partitioner": "client"})
+    cluster.create("lines", {"corelog.order": "key", "corelog.partitioner": "client"})
     cluster.create("counts")
 
     def publish(partitions):

@@ -42,7 +42,7 @@ pub struct Policy {
     pub order: Order,
     /// Whether deliveries carry a version.
     pub has_versions: bool,
-    /// Whether the contract is `dead-letter` for a part of the history, during which they carry none.
+    /// Whether the contract is `corelog.order=none` for a part of the history, during which they carry none.
     pub may_omit_versions: bool,
     /// Whether the group receives only the shadow runs of another group.
     pub is_shadow: bool,

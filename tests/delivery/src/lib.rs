@@ -49,7 +49,7 @@ pub const LAG: &str = "the lag includes every unfinished message";
 pub const BYSTANDERS: &str = "only a message that failed by itself is dead-lettered";
 /// A crash of a worker does not slow its group to one message per fetch.
 pub const SUSPECTS: &str = "suspects are isolated in few fetches, between other messages";
-/// Under `converge-by-version`, also across partitions.
+/// Under `corelog.order=version`, also across partitions.
 pub const VERSIONS: &str = "the versions of a key ascend";
 /// The alternative is an error that tells the worker of the loss.
 pub const NACKS: &str = "an applied nack leads to a retry or a dead letter";

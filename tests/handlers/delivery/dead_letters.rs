@@ -11,7 +11,7 @@ use super::Fixture;
 #[test]
 fn redrive_keeps_identity_history_and_key_order() {
     let fixture = Fixture::standalone();
-    let group = Group::create(&fixture, "g", 1, "pause-key");
+    let group = Group::create(&fixture, "g", 1, "key");
     fixture.publish_json("g", json!([{ "message_key": "k", "payload": "poison", "headers": { "trace": "1" } }, { "message_key": "k", "payload": "next" }]));
     let first = group.lease(1);
     assert!(group.list("").is_empty());
@@ -84,7 +84,7 @@ fn redrive_keeps_identity_history_and_key_order() {
 #[test]
 fn redrive_after_a_reset_neither_repeats_nor_reorders_messages() {
     let fixture = Fixture::standalone();
-    for (name, redriven) in [("pause-key", 0), ("pause-partition", 0), ("dead-letter", 1)] {
+    for (name, redriven) in [("key", 0), ("partition", 0), ("none", 1)] {
         let group = Group::create(&fixture, name, 1, name);
         let reset = |to: &str| {
             fixture.post(
@@ -128,7 +128,7 @@ fn redrive_after_a_reset_neither_repeats_nor_reorders_messages() {
 #[test]
 fn dry_run_counts_a_message_with_two_dead_letters_once() {
     let fixture = Fixture::standalone();
-    let group = Group::create(&fixture, "g", 1, "pause-key");
+    let group = Group::create(&fixture, "g", 1, "key");
     group.fail(0..1);
     fixture.post(
         &group.path("offsets:reset"),
@@ -143,7 +143,7 @@ fn dry_run_counts_a_message_with_two_dead_letters_once() {
 #[test]
 fn filters_pages_and_redrive_controls() {
     let fixture = Fixture::standalone();
-    let group = Group::create(&fixture, "g", 1, "dead-letter");
+    let group = Group::create(&fixture, "g", 1, "none");
     group.fail(0..200);
     group.wait_listed(200);
     for (query, expected) in [
@@ -211,7 +211,7 @@ fn filters_pages_and_redrive_controls() {
 #[test]
 fn shadow_run_needs_its_own_group_and_ends_with_its_origin() {
     let fixture = Fixture::standalone();
-    let [group, other] = ["g", "other"].map(|name| Group::create(&fixture, name, 1, "dead-letter"));
+    let [group, other] = ["g", "other"].map(|name| Group::create(&fixture, name, 1, "none"));
     other.assert_idle();
     let body = json!({ "topic": "other" });
     assert_eq!(

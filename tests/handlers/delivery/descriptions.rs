@@ -29,7 +29,7 @@ fn list_of_groups_names_up_to_sixteen_topics_of_each() {
 #[test]
 fn catch_up_time_omits_the_messages_of_paused_keys() {
     let fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
     fixture.publish("t", &[("paused", "job"); 100]);
     fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "invalid");
     fixture.publish("t", &[("a", "job"), ("b", "job")]);

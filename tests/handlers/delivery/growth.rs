@@ -23,8 +23,7 @@ fn version(message: &Value) -> [u64; 2] {
 fn versions_of_a_key_ascend_while_its_topic_grows() {
     let fixture = Fixture::standalone();
     for topic in ["murmur2", "routed"] {
-        let settings =
-            json!({ "corelog.on_failure": "converge-by-version", "corelog.partitioner": topic });
+        let settings = json!({ "corelog.order": "version", "corelog.partitioner": topic });
         fixture.create_topic(topic, 2, settings);
         let mut versions = BTreeMap::new();
         for total in [2, 4, 8] {
@@ -45,7 +44,7 @@ fn versions_of_a_key_ascend_while_its_topic_grows() {
 #[test]
 fn source_with_too_many_keys_to_list_holds_back_only_those() {
     let fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
     let keys = Vec::from_iter(keys_that_move_twice().take(1_500));
     for keys in keys.chunks(500) {
         let delayed = |key| json!({ "message_key": key, "payload": "old", "delay_ms": 3_600_000 });
@@ -63,7 +62,7 @@ fn held_key_is_listed_while_its_source_is_unavailable() {
     let mut fixture = Fixture::zones();
     let unreplicated = json!({ "settings": { "default_replication_factor": "1" } });
     fixture.call("PATCH", "/v1/cluster/config", &unreplicated);
-    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
     let key = keys_that_move_twice().next().unwrap();
     let delayed = json!([{ "message_key": key, "payload": "old", "delay_ms": 3_600_000 }]);
     fixture.publish_json("t", delayed);
@@ -94,7 +93,7 @@ fn held_key_is_listed_while_its_source_is_unavailable() {
 #[test]
 fn reset_of_a_source_alone_holds_its_keys_again() {
     let fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
     let key = keys_that_move_twice().next().unwrap();
     for (total, payload) in [(1, "first"), (2, "second"), (4, "third")] {
         grow(&fixture, "t", total);
@@ -116,7 +115,7 @@ fn reset_of_a_source_alone_holds_its_keys_again() {
 #[test]
 fn shadow_group_in_an_added_partition_does_not_wait_for_its_source() {
     let fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
     fixture.publish("t", &[("leased", "old")]);
     fixture.lease("g", "t", 1);
     grow(&fixture, "t", 2);
@@ -134,7 +133,7 @@ fn shadow_group_in_an_added_partition_does_not_wait_for_its_source() {
 #[test]
 fn added_partition_is_not_reset_if_its_source_cannot_be() {
     let fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
     grow(&fixture, "t", 2);
     publish_to_all_keys(&fixture, "t", "old");
     finish(&fixture, KEYS, "old");

@@ -20,7 +20,7 @@ fn now_ms() -> u64 {
 }
 
 fn retry_keeps_identity_and_voids_the_receipt(fixture: &Fixture) {
-    let queue = Queue::create(fixture, "retry", 1, "converge-by-version");
+    let queue = Queue::create(fixture, "retry", 1, "version");
     fixture.publish_json(
         "retry",
         json!([{ "message_key": "k", "payload": "a", "headers": { "h": "v" } }]),
@@ -68,7 +68,7 @@ fn retry_keeps_identity_and_voids_the_receipt(fixture: &Fixture) {
 }
 
 fn invalid_requests_change_nothing(fixture: &Fixture) {
-    let queue = Queue::create(fixture, "invalid", 1, "dead-letter");
+    let queue = Queue::create(fixture, "invalid", 1, "none");
     fixture.publish("invalid", &[("k", "a")]);
     let leased = queue.expect(&["a"]);
     let own = receipts(&leased);
@@ -146,7 +146,7 @@ fn invalid_requests_change_nothing(fixture: &Fixture) {
 }
 
 fn failed_keys_wait_for_a_skip_or_a_reset(fixture: &Fixture) {
-    let queue = Queue::create(fixture, "keys", 3, "pause-key");
+    let queue = Queue::create(fixture, "keys", 3, "key");
     fixture.publish(
         "keys",
         &[
@@ -204,7 +204,7 @@ fn failed_keys_wait_for_a_skip_or_a_reset(fixture: &Fixture) {
 }
 
 fn failed_partition_waits_for_a_skip(fixture: &Fixture) {
-    let queue = Queue::create(fixture, "serial", 1, "pause-partition");
+    let queue = Queue::create(fixture, "serial", 1, "partition");
     let skip = json!({ "topic": "serial", "partition": 0 });
     fixture.publish("serial", &[("a", "a"), ("b", "b")]);
     fixture.nack("serial", &queue.expect(&["a"]), "transient", "");
@@ -221,7 +221,7 @@ fn failed_partition_waits_for_a_skip(fixture: &Fixture) {
 }
 
 fn delayed_messages_wait_until_they_are_due(fixture: &Fixture) {
-    let queue = Queue::create(fixture, "delay", 1, "pause-key");
+    let queue = Queue::create(fixture, "delay", 1, "key");
     let due_ms = now_ms() + 1_000;
     fixture.publish_json(
         "delay",
@@ -255,7 +255,7 @@ fn publish_to_each(fixture: &Fixture, topic: &str, partitions: usize, count: usi
 }
 
 fn limits_hold_and_no_partition_starves(fixture: &Fixture) {
-    Queue::create(fixture, "spread", 6, "dead-letter");
+    Queue::create(fixture, "spread", 6, "none");
     publish_to_each(fixture, "spread", 6, 200);
     let mut partitions = BTreeSet::new();
     let mut leased = Vec::new();
@@ -276,7 +276,7 @@ fn limits_hold_and_no_partition_starves(fixture: &Fixture) {
 }
 
 fn expired_batch_is_retried_in_parts(fixture: &Fixture) {
-    let queue = Queue::create(fixture, "expiry", 8, "dead-letter");
+    let queue = Queue::create(fixture, "expiry", 8, "none");
     publish_to_each(fixture, "expiry", 8, 50);
     let leased = fixture.lease("expiry", "expiry", 400);
     fixture.settle("expiry", "extend", &leased, json!({ "lease_ms": 100 }));
@@ -342,7 +342,7 @@ fn unsent_messages_lose_no_attempt(fixture: &Fixture) {
 
 fn lag_is_reported_for_both_group_types(fixture: &Fixture) {
     for name in ["lag-share", "lag-consumer"] {
-        let queue = Queue::create(fixture, name, 1, "dead-letter");
+        let queue = Queue::create(fixture, name, 1, "none");
         let old = json!({ "payload": "x".repeat(100), "created_at_ms": now_ms() - 6 * DAY_MS });
         fixture.publish_json(name, json!(vec![old; 10]));
         // A scrape uses the local replica, so a follower that is behind would first observe no lag.
@@ -412,7 +412,7 @@ fn workers_on_three_zones() {
 #[test]
 fn kafka_producers_can_delay_messages_within_the_limit() {
     let fixture = Fixture::standalone();
-    let queue = Queue::create(&fixture, "wire", 1, "dead-letter");
+    let queue = Queue::create(&fixture, "wire", 1, "none");
     let [tomorrow, too_late] = [1, 31].map(|days| (now_ms() + days * DAY_MS).to_string());
     let mut kafka = fixture.broker().kafka().unwrap();
     for (value, is_valid) in [

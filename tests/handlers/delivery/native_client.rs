@@ -29,11 +29,7 @@ async fn next<R: Runtime>(consumer: &mut ShareConsumer<R>) -> Message {
 on_both_runtimes!(consumer_settles_messages_and_manages_its_group());
 async fn consumer_settles_messages_and_manages_its_group<R: Runtime>() {
     let fixture = Fixture::standalone();
-    fixture.create_topic(
-        "t",
-        1,
-        json!({ "corelog.on_failure": "converge-by-version" }),
-    );
+    fixture.create_topic("t", 1, json!({ "corelog.order": "version" }));
     let mut admin = connect::<R>(&fixture).await;
     let backoff = ("corelog.retry.backoff.ms", Some("300000"));
     admin.alter_group_settings("t", &[backoff]).await.unwrap();

@@ -9,7 +9,7 @@ use super::Fixture;
 fn tombstone_behind_a_pause_is_delivered_after_the_redrive() {
     let fixture = Fixture::standalone();
     let clock = fixture.cluster.clock;
-    fixture.create_topic("t", 1, compacted("pause-partition"));
+    fixture.create_topic("t", 1, compacted("partition"));
     fixture.publish("t", &[("alice", "paris")]);
     fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "");
     fixture.publish_json("t", json!([{ "message_key": "alice", "payload": null }]));

@@ -79,13 +79,13 @@ fn redrive(fixture: &Fixture) {
 #[test]
 fn trace_follows_a_message_under_every_contract() {
     for (contract, successor, other_key) in [
-        ("dead-letter", "g unread", "g unread"),
-        ("converge-by-version", "g unread", "g unread"),
-        ("pause-key", "g blocked", "g unread"),
-        ("pause-partition", "g blocked", "g blocked"),
+        ("none", "g unread", "g unread"),
+        ("version", "g unread", "g unread"),
+        ("key", "g blocked", "g unread"),
+        ("partition", "g blocked", "g blocked"),
     ] {
         let fixture = Fixture::standalone();
-        fixture.create_topic("t", 1, json!({ "corelog.on_failure": contract }));
+        fixture.create_topic("t", 1, json!({ "corelog.order": contract }));
         fixture.publish("t", &[("a", "1")]);
         expect(&fixture, key("a"), &[""]);
         let leased = fixture.lease("g", "t", 1);
@@ -259,7 +259,7 @@ fn consumer_groups_are_traced_over_several_pages() {
 #[test]
 fn key_that_has_moved_waits_for_its_former_partition() {
     let fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
     let moved = keys_that_move_twice().next().unwrap();
     fixture.publish("t", &[(&moved, "1")]);
     retry_later(&fixture, &fixture.lease("g", "t", 1));

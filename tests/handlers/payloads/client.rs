@@ -60,7 +60,8 @@ fn large_values_and_tombstones_are_part_of_a_transaction() {
 on_both_runtimes!(small_and_large_values_keep_their_order());
 async fn small_and_large_values_keep_their_order<R: Runtime>() {
     let fixture = Fixture::start(Setup::standalone());
-    let settings = json!({ "settings": { "corelog.on_failure": "pause-key", "corelog.inline.max.bytes": "100000" } });
+    let settings =
+        json!({ "settings": { "corelog.order": "key", "corelog.inline.max.bytes": "100000" } });
     fixture
         .secured
         .change("PATCH", "/v1/topics/videos", &settings);

@@ -11,12 +11,16 @@ use super::rng::Rng;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Feature {
     /// A message was dead-lettered under this contract.
+    #[value(name = "order-none")]
     DeadLetter,
     /// A message was dead-lettered under this contract.
+    #[value(name = "order-version")]
     ConvergeByVersion,
     /// A message was dead-lettered under this contract.
+    #[value(name = "order-key")]
     PauseKey,
     /// A message was dead-lettered under this contract.
+    #[value(name = "order-partition")]
     PausePartition,
     /// A worker received a message.
     ShareGroups,
@@ -47,13 +51,18 @@ pub enum Feature {
 }
 
 impl Feature {
-    /// The values of `corelog.on_failure`.
+    /// The values of `corelog.order`.
     pub const CONTRACTS: [Self; 4] = [
         Self::DeadLetter,
         Self::ConvergeByVersion,
         Self::PauseKey,
         Self::PausePartition,
     ];
+
+    /// The value of `corelog.order` for one of the [`Self::CONTRACTS`].
+    pub fn order(self) -> String {
+        self.to_string().replace("order-", "")
+    }
 
     fn is_contract(self) -> bool {
         Self::CONTRACTS.contains(&self)

@@ -9,7 +9,7 @@ use crate::deployment::Deployment;
 use crate::partitions::{grow, key_of};
 
 pub fn ordered_topic(fixture: &Fixture<impl Deployment>) {
-    fixture.create_topic("t", 1, json!({ "corelog.key_order": "strict" }));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
 }
 
 /// An HTTP member of the group `g`, which never commits by itself.

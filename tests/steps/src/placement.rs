@@ -12,7 +12,7 @@ pub const TOPIC: &str = "/v1/topics/t";
 pub const PUBLISH: &str = "/v1/topics/t/messages:publish";
 
 pub fn create_ordered(fixture: &Fixture<impl Deployment>, partitions: usize) {
-    fixture.create_topic("t", partitions, json!({ "corelog.key_order": "strict" }));
+    fixture.create_topic("t", partitions, json!({ "corelog.order": "key" }));
 }
 
 pub fn partition(hash: KeyHash, key: &str, count: u32) -> u32 {

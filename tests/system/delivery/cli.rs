@@ -40,7 +40,7 @@ fn fail_two_keys(fixture: &Fixture) {
     let output = run(
         fixture,
         r#"
-        corelog topic create t -p 2 -c corelog.on_failure=pause-key >&2
+        corelog topic create t -p 2 -c corelog.order=key >&2
         corelog group settings g -c corelog.retry.max.attempts=2 -c corelog.retry.backoff.ms=10ms >&2
         corelog publish t -K : a:1 b:65 c:0 a:0 b:0 >&2
         corelog consume t -g g --share --from earliest --concurrency 4 -n 4 --exec '
@@ -406,7 +406,7 @@ fn search_finds_stored_and_new_messages_under_the_ids_that_consumers_show() {
 #[test]
 fn skip_by_key_waits_for_a_failover() {
     let mut fixture = Fixture::zones();
-    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
     fixture.publish("t", &[("a", "poison")]);
     fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "invalid");
     fixture.cluster.wait_fully_replicated().unwrap();

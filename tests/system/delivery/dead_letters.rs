@@ -20,7 +20,7 @@ fn dead_letters_wait_while_their_topic_is_deleted_or_over_quota() {
             &json!({ "settings": { "corelog.dead_letter.topic": "shared" } }),
         )
     };
-    let group = Group::create(&fixture, "a", 1, "dead-letter");
+    let group = Group::create(&fixture, "a", 1, "none");
     group.fail(0..1);
     group.wait_listed(1);
     fixture.call("DELETE", "/v1/topics/a.a.dlq", &Value::Null);
@@ -38,7 +38,7 @@ fn dead_letters_wait_while_their_topic_is_deleted_or_over_quota() {
     assert_eq!(numbers(&group.wait_listed(1)), [2]);
     assert_eq!(numbers(&group.list("&dead_letter_topic=a.a.dlq")), [1]);
 
-    let other = Group::create(&fixture, "b", 1, "dead-letter");
+    let other = Group::create(&fixture, "b", 1, "none");
     configure(&other);
     fixture.publish("b", &[("3", "3")]);
     let leased = other.lease(1);
@@ -69,8 +69,8 @@ fn dead_letters_wait_while_their_topic_is_deleted_or_over_quota() {
 #[test]
 fn consumer_group_dead_letters_are_fenced_and_idempotent() {
     let mut fixture = Fixture::standalone();
-    let path = Group::create(&fixture, "g", 1, "dead-letter").path("messages:dead-letter");
-    for (topic, contract) in [("ordered", "pause-key"), ("unassigned", "dead-letter")] {
+    let path = Group::create(&fixture, "g", 1, "none").path("messages:dead-letter");
+    for (topic, contract) in [("ordered", "key"), ("unassigned", "none")] {
         Group::create(&fixture, topic, 1, contract);
         fixture.publish(topic, &[("k", "0"), ("k", "1")]);
     }
@@ -129,7 +129,7 @@ fn consumer_group_dead_letters_are_fenced_and_idempotent() {
 fn zone_failures_neither_lose_nor_repeat_dead_letters() {
     let mut fixture = Fixture::zones();
     // The dead-letter topic has fewer partitions.
-    let group = Group::create(&fixture, "g", 10, "pause-key");
+    let group = Group::create(&fixture, "g", 10, "key");
     group.fail(0..20);
     group.wait_listed(20);
     fixture.cluster.wait_fully_replicated().unwrap();
@@ -159,7 +159,7 @@ fn zone_failures_neither_lose_nor_repeat_dead_letters() {
 fn dead_letters_are_stored_after_an_unsafe_recovery_of_the_retry_log() {
     const RETRY_TOPIC: &str = "g~g.retry";
     let mut fixture = Fixture::zones();
-    let group = Group::create(&fixture, "g", 1, "dead-letter");
+    let group = Group::create(&fixture, "g", 1, "none");
     group.fail(0..1);
     group.wait_listed(1);
     fixture.cluster.wait_converged(RETRY_TOPIC).unwrap();

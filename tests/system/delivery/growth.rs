@@ -15,7 +15,7 @@ fn run(fixture: &Fixture, script: &str) -> String {
 
 /// Grows twice beside a paused and a delayed key. `fail` restarts or stops brokers.
 fn only_unfinished_keys_wait(mut fixture: Fixture, fail: fn(&mut Fixture)) {
-    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
     let mut keys = keys_that_move_twice();
     let paused = keys.next().unwrap();
     let delayed = keys.next().unwrap();
@@ -76,7 +76,7 @@ fn only_unfinished_keys_wait_across_a_zone_failure() {
 #[test]
 fn moved_key_keeps_its_order_through_a_redrive_and_a_reset() {
     let fixture = Fixture::standalone();
-    let settings = json!({ "corelog.on_failure": "pause-key", "corelog.partitioner": "routed" });
+    let settings = json!({ "corelog.order": "key", "corelog.partitioner": "routed" });
     fixture.create_topic("t", 1, settings);
     fixture.publish("t", &[("hot", "1"), ("hot", "2")]);
     fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "invalid");
@@ -113,7 +113,7 @@ fn moved_key_keeps_its_order_through_a_redrive_and_a_reset() {
 #[test]
 fn delayed_message_that_blocks_its_key_is_listed_and_skipped() {
     let fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, json!({ "corelog.on_failure": "pause-key" }));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
     let delayed = json!([{ "message_key": "alice", "payload": "late", "delay_ms": 3_600_000 }]);
     fixture.publish_json("t", delayed);
     fixture.publish("t", &[("alice", "next"), ("bob", "other")]);

@@ -12,7 +12,7 @@ use super::Fixture;
 fn state_survives(fixture: &mut Fixture, fault: impl FnOnce(&mut Fixture)) {
     // Every partition gets the same keys.
     let settings = json!({
-        "corelog.on_failure": "pause-key",
+        "corelog.order": "key",
         "corelog.partitioner": "client",
         "corelog.retry.backoff.ms": "10",
     });

@@ -40,7 +40,7 @@ fn expect_dead_letter_and_retry(fixture: &Fixture, leased: &[Value]) {
 #[test]
 fn message_that_is_deleted_during_its_lease_survives_a_restart() {
     let mut fixture = Fixture::standalone();
-    let settings = json!({ "corelog.on_failure": "pause-key", "corelog.retry.backoff.ms": "10" });
+    let settings = json!({ "corelog.order": "key", "corelog.retry.backoff.ms": "10" });
     fixture.create_topic("t", 1, settings);
     fixture.publish("t", &[("a", "dead"), ("b", "retry")]);
     let leased = fixture.lease("g", "t", 2);
@@ -59,7 +59,7 @@ fn message_that_is_deleted_during_its_lease_survives_a_failover() {
         return;
     }
     let mut fixture = Fixture::zones();
-    let settings = json!({ "corelog.on_failure": "pause-key", "corelog.retry.backoff.ms": "10" });
+    let settings = json!({ "corelog.order": "key", "corelog.retry.backoff.ms": "10" });
     fixture.create_topic("t", 1, settings);
     fixture.publish("t", &[("a", "dead"), ("b", "retry")]);
     fixture.cluster.wait_fully_replicated().unwrap();
@@ -78,7 +78,7 @@ fn message_that_is_deleted_during_its_lease_survives_a_failover() {
 #[test]
 fn message_that_is_compacted_during_its_lease_survives_a_restart() {
     let mut fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, compacted("dead-letter"));
+    fixture.create_topic("t", 1, compacted("none"));
     fixture.publish("t", &[("a", "dead"), ("b", "retry")]);
     let leased = fixture.lease("g", "t", 2);
     wait_for_copies(&fixture, 2);

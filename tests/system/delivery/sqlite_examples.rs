@@ -17,7 +17,7 @@ struct Example {
 impl Example {
     fn start(script: &'static str, contract: &str) -> Self {
         let fixture = Fixture::standalone();
-        let settings = json!({ "corelog.on_failure": contract, "corelog.retry.backoff.ms": "10", "corelog.retry.backoff.max.ms": "10", "corelog.retry.max.attempts": "100" });
+        let settings = json!({ "corelog.order": contract, "corelog.retry.backoff.ms": "10", "corelog.retry.backoff.max.ms": "10", "corelog.retry.max.attempts": "100" });
         fixture.create_topic("events", 1, settings);
         Self {
             fixture,
@@ -77,7 +77,7 @@ impl Example {
 #[test]
 #[ignore = "requires the Python clients"]
 fn idempotent_sink_applies_each_message_once() {
-    let example = Example::start("idempotent_sink.py", "dead-letter");
+    let example = Example::start("idempotent_sink.py", "none");
     example.check_deposits(&[
         ("before-commit", "applied (attempt 2)"),
         ("after-commit", "duplicate (attempt 2)"),
@@ -89,7 +89,7 @@ fn idempotent_sink_applies_each_message_once() {
 #[test]
 #[ignore = "requires the Python clients"]
 fn outbox_charges_once_and_reconciles_unknown_outcomes() {
-    Example::start("outbox.py", "pause-key").check_deposits(&[
+    Example::start("outbox.py", "key").check_deposits(&[
         ("before-commit", "recorded (attempt 2)"),
         ("after-commit", "duplicate (attempt 2)"),
         ("before-call", "was UNKNOWN: not charged"),
@@ -100,7 +100,7 @@ fn outbox_charges_once_and_reconciles_unknown_outcomes() {
 #[test]
 #[ignore = "requires the Python clients"]
 fn versioned_sink_rejects_a_retry_that_was_overtaken() {
-    let example = Example::start("versioned_sink.py", "converge-by-version");
+    let example = Example::start("versioned_sink.py", "version");
     let fixture = &example.fixture;
     let publish = |status: &str| {
         fixture.publish("events", &[("7", &json!({ "status": status }).to_string())])

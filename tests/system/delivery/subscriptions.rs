@@ -123,7 +123,7 @@ fn settings_precede_the_group_and_are_deleted_with_it() {
         404
     );
 
-    let ordered = json!({ "settings": { "corelog.on_failure": "pause-key" } });
+    let ordered = json!({ "settings": { "corelog.order": "key" } });
     assert_eq!(
         fixture.request("PATCH", "/v1/topics/orders", &ordered).1["type"],
         "invalid_config"

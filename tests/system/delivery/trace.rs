@@ -35,7 +35,7 @@ fn follow_remedy(fixture: &Fixture, topic: &str, offset: u64, text: &str) {
 #[test]
 fn suggested_commands_unblock_the_message() {
     let fixture = Fixture::zones();
-    for (topic, group) in [("pause-key", "ledger"), ("pause-partition", "-it's")] {
+    for (topic, group) in [("key", "ledger"), ("partition", "-it's")] {
         let fail = |dead_letters: usize| {
             let leased = fixture.lease(group, topic, 1);
             assert_eq!(payloads(&leased), ["first"]);
@@ -45,7 +45,7 @@ fn suggested_commands_unblock_the_message() {
                 fixture.get(&path)["dead_letters"].as_array().unwrap().len() == dead_letters
             });
         };
-        fixture.create_topic(topic, 1, json!({ "corelog.on_failure": topic }));
+        fixture.create_topic(topic, 1, json!({ "corelog.order": topic }));
         fixture.publish(topic, &[(KEY, "first"), (KEY, "second")]);
         fail(1);
         follow_remedy(&fixture, topic, 1, "dlq redrive");
@@ -62,9 +62,9 @@ fn suggested_commands_unblock_the_message() {
         );
     }
 
-    follow_remedy(&fixture, "pause-key", 0, "--shadow-group");
+    follow_remedy(&fixture, "key", 0, "--shadow-group");
     assert_eq!(
-        payloads(&fixture.lease("ledger.shadow", "pause-key", 1)),
+        payloads(&fixture.lease("ledger.shadow", "key", 1)),
         ["first"]
     );
 
@@ -72,7 +72,7 @@ fn suggested_commands_unblock_the_message() {
     for broker in &fixture.cluster.brokers {
         let key = corelog_cluster::shell_quote(KEY.as_ref());
         let address = broker.http_address();
-        let trace = format!("corelog trace pause-key --key={key} --http {address}");
+        let trace = format!("corelog trace key --key={key} --http {address}");
         let expected = [
             "ledger (share group): skipped.",
             "Z  failed, attempt 2, permanent: invalid\n",

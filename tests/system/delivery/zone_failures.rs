@@ -84,7 +84,7 @@ struct Workload {
 impl Workload {
     fn create(fixture: &Fixture, name: &'static str, order: Order) -> Self {
         let settings = json!({
-            "corelog.on_failure": name,
+            "corelog.order": name,
             // Every partition gets the same keys.
             "corelog.partitioner": "client",
             "corelog.retry.max.attempts": "3",
@@ -102,7 +102,7 @@ impl Workload {
         for (partition, history) in state.histories.iter_mut().enumerate() {
             history.policy = Policy {
                 order,
-                has_versions: name == "converge-by-version",
+                has_versions: name == "version",
                 attempts_max: 3,
                 backoff_ms: 200,
                 lease_total_ms_max: 3_600_000,
@@ -389,10 +389,10 @@ fn kill_zone(fixture: &mut Fixture, workloads: &[Arc<Workload>], zone: usize) {
 fn delivery_invariants_hold_when_zones_fail_during_retries_and_redrives() {
     let mut fixture = Fixture::zones();
     let contracts = [
-        ("dead-letter", Order::Unordered),
-        ("converge-by-version", Order::Unordered),
-        ("pause-key", Order::Key),
-        ("pause-partition", Order::Partition),
+        ("none", Order::Unordered),
+        ("version", Order::Unordered),
+        ("key", Order::Key),
+        ("partition", Order::Partition),
     ];
     let workloads =
         contracts.map(|(name, order)| Arc::new(Workload::create(&fixture, name, order)));

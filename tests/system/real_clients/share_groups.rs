@@ -18,12 +18,7 @@ use super::setup::{configure_group, create_topic, start_kafka};
 use crate::delivery::Fixture;
 use crate::kafka_tools::KafkaTools;
 
-const CONTRACTS: [&str; 4] = [
-    "dead-letter",
-    "converge-by-version",
-    "pause-key",
-    "pause-partition",
-];
+const CONTRACTS: [&str; 4] = ["none", "version", "key", "partition"];
 
 const LEASE_MS: u64 = 8_000;
 
@@ -213,7 +208,7 @@ fn for_each_contract(
             for contract in CONTRACTS {
                 let name = format!("{}-{contract}", client.name);
                 let check = &check;
-                let settings = json!({ "corelog.on_failure": contract, "corelog.retry.backoff.ms": "50", "corelog.retry.max.attempts": attempts_max });
+                let settings = json!({ "corelog.order": contract, "corelog.retry.backoff.ms": "50", "corelog.retry.max.attempts": attempts_max });
                 fixture.create_topic(&name, 1, settings);
                 scope.spawn(move || check(client, &name, contract));
             }
@@ -251,8 +246,8 @@ fn consumers_retry_dead_letter_and_redrive_under_each_contract() {
         publish(brokers, name, &records);
         let mut consumer = start(client, brokers, name, LEASE_MS);
         let (a, b, c): (&[_], &[_], &[_]) = match contract {
-            "pause-partition" => (&[(0, 1), (0, 2), (1, 1)], &[(2, 1), (2, 2), (2, 3)], &[]),
-            "pause-key" => (
+            "partition" => (&[(0, 1), (0, 2), (1, 1)], &[(2, 1), (2, 2), (2, 3)], &[]),
+            "key" => (
                 &[(0, 1), (0, 2), (1, 1)],
                 &[(2, 1), (2, 2), (2, 3)],
                 &[(4, 1)],
@@ -295,8 +290,7 @@ fn consumers_retry_dead_letter_and_redrive_under_each_contract() {
         wait_until_finished(&mut consumer, brokers, name);
         assert_eq!(attempts(&consumer, "abcd")[9..], [(5, 1), (5, 2)], "{name}");
         for (attempt, record) in consumer.deliveries() {
-            let version =
-                (contract == "converge-by-version").then(|| format!("0:{}", record.offset));
+            let version = (contract == "version").then(|| format!("0:{}", record.offset));
             assert_eq!(record.headers.get(headers::VERSION), version.as_ref());
             assert_eq!(
                 record.headers.contains_key(headers::LAST_ERROR),
@@ -347,8 +341,8 @@ fn consumers_keep_each_contract_during_leader_changes() {
                 "{name}: {last_attempts:?}"
             );
             let ordered: &[_] = match contract {
-                "pause-key" => &["a", "b"],
-                "pause-partition" => &["ab"],
+                "key" => &["a", "b"],
+                "partition" => &["ab"],
                 _ => &[],
             };
             for deliveries in ordered.iter().map(|keys| attempts(&consumer, keys)) {

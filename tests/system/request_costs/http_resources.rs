@@ -109,7 +109,7 @@ impl Resources {
             }
             ("ack" | "nack" | "extend", _) => self.prepare_receipts(1),
             ("list_paused_keys", _) => {
-                let topic = self.prepare_topic('p', &json!({ "corelog.on_failure": "pause-key" }));
+                let topic = self.prepare_topic('p', &json!({ "corelog.order": "key" }));
                 let message = json!({ "payload": "x", "message_key": "\u{1}".repeat(1_000) });
                 self.publish(&topic, &message, 1);
                 self.fail_one_message(&topic);

@@ -200,7 +200,7 @@ fn repeated_http_publish_does_not_overtake_a_batch_for_the_previous_leader() {
 #[test]
 fn repeated_http_publish_does_not_overtake_a_batch_of_an_ordered_topic() {
     let zones = TestCluster::start().unwrap();
-    let settings = json!({ "corelog.key_order": "strict" });
+    let settings = json!({ "corelog.order": "key" });
     let topic = json!({ "name": TOPIC, "partitions": 1, "settings": settings });
     let mut http = zones.brokers[0].http().unwrap();
     http.post("/v1/topics", &topic).unwrap();

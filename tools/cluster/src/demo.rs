@@ -162,7 +162,7 @@ impl Demo {
             let settings = [
                 ("retention.bytes", "33554432"),
                 ("segment.bytes", "8388608"),
-                ("corelog.on_failure", contract),
+                ("corelog.order", contract),
                 ("corelog.retry.max.attempts", "3"),
             ];
             operations::create_topic(&CreateTopicRequest {
@@ -174,10 +174,10 @@ impl Demo {
                     .into(),
             })
         };
-        self.call(&create_topic("demo-orders", 8, "dead-letter"))?;
-        self.call(&create_topic("demo-payments", 4, "pause-key"))?;
+        self.call(&create_topic("demo-orders", 8, "none"))?;
+        self.call(&create_topic("demo-payments", 4, "key"))?;
         // The default dead-letter topic has no size limit.
-        self.call(&create_topic("demo-failures", 1, "dead-letter"))?;
+        self.call(&create_topic("demo-failures", 1, "none"))?;
         let settings = [(
             "corelog.dead_letter.topic".into(),
             Some("demo-failures".into()),
@@ -214,7 +214,7 @@ impl Demo {
             password: self.password.as_str().into(),
         };
         self.call(&operations::change_user("demo-shop", &password))?;
-        self.send(&self.shop, &create_topic("demo-clicks", 4, "dead-letter"))
+        self.send(&self.shop, &create_topic("demo-clicks", 4, "none"))
             .map(drop)
     }
 

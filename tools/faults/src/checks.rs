@@ -127,7 +127,7 @@ pub struct Observations {
     pub unmirrored: u64,
     /// Messages that no worker or group member processed.
     pub skipped: u64,
-    /// Deliveries that violated the `pause-key` contract.
+    /// Deliveries that violated the `corelog.order=key` contract.
     pub overtaking: u64,
     /// Commits and acknowledgments with a stale generation or receipt, and publishes to a stale leader.
     pub stale_requests: u64,
@@ -220,7 +220,7 @@ struct KeyProgress {
     delivered: Delivery,
 }
 
-/// The idempotent business state of a `pause-key` share group, and a check of its deliveries.
+/// The idempotent business state of a `corelog.order=key` share group, and a check of its deliveries.
 #[derive(Debug, Default)]
 pub struct JobLedger {
     keys: BTreeMap<String, KeyProgress>,

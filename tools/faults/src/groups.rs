@@ -40,7 +40,7 @@ pub enum Settlement {
     Nack,
 }
 
-/// A `pause-key` topic with two partitions, and the worker of its share group.
+/// A `corelog.order=key` topic with two partitions, and the worker of its share group.
 pub struct Jobs {
     api: Api,
     pub topic: String,
@@ -56,7 +56,7 @@ impl Jobs {
     pub async fn create(api: Api, topic: String) -> Result<Self, Error> {
         let attempts = ATTEMPTS.to_string();
         let settings = [
-            ("corelog.on_failure", "pause-key"),
+            ("corelog.order", "key"),
             // The checks put each job in a chosen partition.
             ("corelog.partitioner", "client"),
             ("corelog.retry.max.attempts", &attempts),

@@ -506,8 +506,7 @@ fn restrict(mut group: Group, sources: &Sources<'_>, targets: &Topics) -> Result
             );
         }
         // Under this contract, the oldest unfinished message can precede the finished ones of keys that have moved on.
-        let passes_keys =
-            group.is_share && source.setting("corelog.on_failure") == Some("pause-key");
+        let passes_keys = group.is_share && source.setting("corelog.order") == Some("key");
         let mut repeated_from = BTreeMap::new();
         for (index, position) in &mut offsets {
             if position.offset < 0 {

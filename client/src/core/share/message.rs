@@ -70,7 +70,7 @@ impl Message {
         }
     }
 
-    /// The version, if the topic has `corelog.on_failure=converge-by-version`.
+    /// The version, if the topic has `corelog.order=version`.
     pub fn version(&self) -> Option<MessageVersion> {
         let (epoch, offset) = headers::parse_version(self.header(headers::VERSION)?)?;
         Some(MessageVersion { epoch, offset })

@@ -129,8 +129,8 @@ settings! {
         "delete applies the retention settings, and compact keeps the latest record of each key. A topic can have both; an empty list keeps all records.";
     Durability, "corelog.durability", Choice(&["one-disk", "two-brokers", "two-zones"]),
         "Where an acknowledged record is stored: one-disk (one broker), two-brokers or two-zones. Defaults to the strongest that the replicas allow.";
-    KeyOrder, "corelog.key_order", Choice(&["relaxed", "strict"]),
-        "strict keeps the order of each key across retries and added partitions; relaxed allows both to reorder a key.";
+    Order, "corelog.order", Choice(&["none", "version", "key", "partition"]),
+        "Which messages wait for a failed one in a share group: none, those of its key, or all of its partition. With version, none wait and each carries a version. Any value but none keeps the order of each key when partitions are added.";
     Partitioner, "corelog.partitioner", Choice(&["murmur2", "crc32", "fnv1a", "auto", "client", "routed"]),
         "Maps keys to partitions: murmur2 (Java), crc32 (librdkafka), fnv1a (sarama), auto (whichever of these the producers use), client (unchecked) or routed (movable slots, fixed at creation). Defaults to auto with an order or version contract.";
     MaxMessageBytes, "max.message.bytes", int(0, BATCH_BYTES_MAX as i64, BATCH_BYTES_DEFAULT as i64),
@@ -205,9 +205,9 @@ settings! {
         "Each segment rolls up to this many milliseconds before segment.ms, so that partitions roll at different times.";
     UncleanElection, "unclean.leader.election.enable", Disabled("an unclean election can lose acknowledged records; use `corelog cluster unsafe-recover` to accept a loss"),
         "Must be false: only an operator can accept the loss of acknowledged records.";
-    OnFailure, "corelog.on_failure", Choice(&["dead-letter", "converge-by-version", "pause-key", "pause-partition"]),
-        "Which messages wait for a failed one in a share group: none (dead-letter, converge-by-version), those of its key (pause-key) or all (pause-partition). Defaults to pause-key if corelog.key_order is strict.";
-    RetryMaxAttempts, "corelog.retry.max.attempts", int(1, 1_000, 5),
+    AfterLastAttempt, "corelog.after_last_attempt", Choice(&["pause", "continue"]),
+        "Whether the messages that wait for a failed one pause until its dead letter is redriven or skipped, or continue. Applies only if corelog.order is key or partition.";
+    RetryMaxAttempts, "corelog.retry.max.attempts", int(1, 1_000, 10),
         "Deliveries of a message, including the first, after which it is dead-lettered.";
     RetryBackoffMs, "corelog.retry.backoff.ms", int(0, DELAY_MS_MAX as i64, 1_000),
         "Backoff in milliseconds after the first failure. It doubles with each attempt, and jitter shortens it by up to half.";
@@ -225,6 +225,10 @@ settings! {
         "The id of the topic in another cluster that this topic mirrors. If set, the topic rejects publishes. Managed by corelog mirror.";
     LeaderZone, "corelog.leader.zone", Zone,
         "The zone that leads the partitions whenever it has a replica that can. If empty, leaders are spread over all zones.";
+    OnGap, "corelog.on_gap", Choice(&["wait", "continue"]),
+        "Whether an ordered share group waits for an operator or continues when retention has deleted messages that it had not received.";
+    OutageMaxMs, "corelog.outage.max.ms", int(0, DELAY_MS_MAX as i64, 3_600_000),
+        "Milliseconds for which a share group backs off while nearly all messages fail, before attempts count again; 0 turns this off.";
 }
 
 impl Domain {

@@ -1,6 +1,7 @@
 //! Group settings, which can be set before the group exists.
 //!
-//! All settings of Apache Kafka 4.4 (KIP-848, KIP-932, KIP-1071, KIP-1191) exist with its names and defaults, and wider ranges.
+//! All settings of Apache Kafka 4.4 (KIP-848, KIP-932, KIP-1071, KIP-1191) exist with its names and wider ranges.
+//! The defaults are the same, except for `share.delivery.count.limit`.
 //! Values are validated when a record is applied, so changing a range requires a new feature level.
 
 use alloc::collections::BTreeMap;
@@ -36,6 +37,8 @@ settings! {
         "An existing topic for the group's dead letters. By default, the broker creates TOPIC.GROUP.dlq.";
     LeaseMaxMs, "corelog.lease.max.ms", Setting::LeaseMaxMs.domain(),
         "If set, overrides the topic's maximum total duration of a lease.";
+    OutageMaxMs, "corelog.outage.max.ms", Setting::OutageMaxMs.domain(),
+        "If set, overrides how long the group backs off while nearly all messages fail.";
     RetryBackoffMaxMs, "corelog.retry.backoff.max.ms", Setting::RetryBackoffMaxMs.domain(),
         "If set, overrides the topic's longest backoff.";
     RetryBackoffMs, "corelog.retry.backoff.ms", Setting::RetryBackoffMs.domain(),

@@ -88,28 +88,6 @@ impl TimestampType {
     }
 }
 
-/// Whether per-key ordering must survive a change of the partition count.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub enum KeyOrder {
-    /// Adding partitions is allowed, and moves keys.
-    #[default]
-    #[n(0)]
-    Relaxed,
-    /// Partitions are added with a cutover ([`super::slots`]).
-    #[n(1)]
-    Strict,
-}
-
-impl KeyOrder {
-    /// The name in topic configuration.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Relaxed => "relaxed",
-            Self::Strict => "strict",
-        }
-    }
-}
-
 /// A topic's settings. The fields are always stored, so a later change of their defaults affects no existing topic.
 /// All other settings are stored only when they are set explicitly.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -136,9 +114,9 @@ pub struct TopicSettings {
     /// Where a record must be stored before it is acknowledged.
     #[n(6)]
     pub durability: Durability,
-    /// Whether partitions may be added.
+    /// The value of `corelog.order`.
     #[n(7)]
-    pub key_order: KeyOrder,
+    pub order: Contract,
     /// The explicitly set settings.
     #[n(8)]
     pub explicit: ExplicitSettings,
@@ -241,7 +219,7 @@ impl Default for TopicSettings {
             max_message_bytes: BATCH_BYTES_DEFAULT as u32,
             timestamp_type: TimestampType::CreateTime,
             durability: Durability::OneDisk,
-            key_order: KeyOrder::Relaxed,
+            order: Contract::DeadLetter,
             explicit: ExplicitSettings::default(),
             placement: None,
         }
@@ -337,13 +315,6 @@ impl TopicSettings {
         if min_ms > max_ms {
             let conflict = format!("({min_ms}) exceeds {} ({max_ms})", max.name());
             return Err(invalid(min.name(), &conflict));
-        }
-        if settings.key_order == KeyOrder::Strict && !settings.contract().is_ordered() {
-            let conflict = format!(
-                "is {}, which reorders keys, but corelog.key_order is strict; use pause-key or pause-partition",
-                settings.contract().name()
-            );
-            return Err(invalid(Setting::OnFailure.name(), &conflict));
         }
         if settings.is_compacted() && settings.is_tiered() {
             let conflict = "cannot include compact while remote.storage.enable is true, because \
@@ -449,16 +420,20 @@ impl TopicSettings {
         }
     }
 
-    /// The effective value of `corelog.on_failure`.
+    /// The ordering contract.
     pub fn contract(&self) -> Contract {
-        let name = self.explicit.value(Setting::OnFailure);
-        let explicit = Contract::ALL
-            .into_iter()
-            .find(|contract| name == Some(contract.name()));
-        explicit.unwrap_or(match self.key_order {
-            KeyOrder::Relaxed => Contract::DeadLetter,
-            KeyOrder::Strict => Contract::PauseKey,
-        })
+        self.order
+    }
+
+    /// Whether a dead letter blocks the messages that were ordered behind it (`corelog.after_last_attempt`).
+    pub fn pauses_after_last_attempt(&self) -> bool {
+        self.order.is_ordered()
+            && self.explicit.value(Setting::AfterLastAttempt) != Some("continue")
+    }
+
+    /// Whether `corelog.on_gap` is `wait`.
+    pub fn waits_at_gap(&self) -> bool {
+        self.explicit.value(Setting::OnGap) != Some("continue")
     }
 
     /// The settings of this topic's retry topics. They are derived when a record is applied, so
@@ -505,8 +480,10 @@ impl TopicSettings {
             (Setting::Durability, "one-disk") => self.durability = Durability::OneDisk,
             (Setting::Durability, "two-brokers") => self.durability = Durability::TwoBrokers,
             (Setting::Durability, _) => self.durability = Durability::TwoZones,
-            (Setting::KeyOrder, "relaxed") => self.key_order = KeyOrder::Relaxed,
-            (Setting::KeyOrder, _) => self.key_order = KeyOrder::Strict,
+            (Setting::Order, name) => {
+                let named = Contract::ALL.into_iter().find(|order| order.name() == name);
+                self.order = named.ok_or_else(|| invalid_value(setting, name))?;
+            }
             (Setting::TimestampType, "CreateTime") => {
                 self.timestamp_type = TimestampType::CreateTime
             }
@@ -543,8 +520,7 @@ impl TopicSettings {
     fn value(&self, setting: Setting, partitioner: Partitioner) -> String {
         match setting {
             Setting::Durability => self.durability.name().to_string(),
-            Setting::KeyOrder => self.key_order.name().to_string(),
-            Setting::OnFailure => self.contract().name().to_string(),
+            Setting::Order => self.order.name().to_string(),
             Setting::Partitioner => self
                 .placement
                 .map_or(partitioner.name(), KeyPlacement::name)

@@ -110,7 +110,7 @@ impl Isolation {
     }
 }
 
-/// The ordering contract of a topic, set by `corelog.on_failure`.
+/// The ordering contract of a topic, set by `corelog.order`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Contract {
     /// Later messages proceed while a message waits for a retry.
@@ -136,13 +136,13 @@ impl Contract {
         Self::PausePartition,
     ];
 
-    /// The value of `corelog.on_failure`.
+    /// The value of `corelog.order`.
     pub const fn name(self) -> &'static str {
         match self {
-            Self::DeadLetter => "dead-letter",
-            Self::ConvergeByVersion => "converge-by-version",
-            Self::PauseKey => "pause-key",
-            Self::PausePartition => "pause-partition",
+            Self::DeadLetter => "none",
+            Self::ConvergeByVersion => "version",
+            Self::PauseKey => "key",
+            Self::PausePartition => "partition",
         }
     }
 

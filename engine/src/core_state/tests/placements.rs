@@ -12,10 +12,7 @@ use crate::request::{Publish, Request, RequestId, Response};
 /// An ordered topic with two partitions and all candidates.
 fn broker() -> Broker {
     let mut broker = Broker::new();
-    let settings = [
-        ("corelog.key_order", "strict"),
-        ("corelog.partitioner", "auto"),
-    ];
+    let settings = [("corelog.order", "key"), ("corelog.partitioner", "auto")];
     broker.configure(ORDERS, &settings);
     broker
 }

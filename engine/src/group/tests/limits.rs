@@ -136,7 +136,7 @@ fn withheld_partitions_count_toward_the_memory_of_the_groups() {
     });
     harness.image = image_with_broker(1);
     let mut topic = request("t", 1);
-    topic.configs = vec![("corelog.key_order".into(), Some("strict".into()))];
+    topic.configs = vec![("corelog.order".into(), Some("key".into()))];
     create(&mut harness.image, &topic, &mut || [1; 16]);
     let unknown = encode_assignment(&[TopicAssignment {
         topic: topic_id(1),
@@ -301,7 +301,7 @@ fn withheld_partitions_that_do_not_fit_are_derived_once_a_second() {
     let mut harness = Harness::new();
     harness.image = image_with_broker(1);
     let mut topic = request("t", 1);
-    topic.configs = vec![("corelog.key_order".into(), Some("strict".into()))];
+    topic.configs = vec![("corelog.order".into(), Some("key".into()))];
     create(&mut harness.image, &topic, &mut || [1; 16]);
     let change = TopicChange {
         topic: topic_id(1),

@@ -471,7 +471,7 @@ fn outbox_changes_its_producer_after_the_topic_lost_data() {
 fn outbox_follows_the_partitioner_with_one_producer_id() {
     let mut world = World::new();
     let mut ordered = request("dlq", 2);
-    ordered.configs = vec![("corelog.key_order".into(), Some("strict".into()))];
+    ordered.configs = vec![("corelog.order".into(), Some("key".into()))];
     create(&mut world.image, &ordered, &mut *world.ids);
     world.policy.dead_letter_topic = "dlq".into();
     let key_of = |partition| {
@@ -630,7 +630,7 @@ fn redrive_reports_records_lost_to_retention_or_deletion() {
 fn redrive_reports_all_partitions_of_a_deleted_topic_that_checked_keys() {
     let mut world = World::new();
     let mut ordered = request("dlq", 8);
-    ordered.configs = vec![("corelog.key_order".into(), Some("strict".into()))];
+    ordered.configs = vec![("corelog.order".into(), Some("key".into()))];
     create(&mut world.image, &ordered, &mut *world.ids);
     let topic = world.image.topic_named(&ordered.tenant, "dlq").unwrap().id;
     world.topics.entry(topic).or_default();

@@ -2,7 +2,7 @@
 //! or is added to the backlog of its key.
 //!
 //! Invariants:
-//! 1. Under `pause-key`, no message in the window waits behind a parked message or for a key that was held before
+//! 1. Under `corelog.order=key`, no message in the window waits behind a parked message or for a key that was held before
 //!    the message was read.
 //! 2. A message that must wait for its key enters only while the window is less than half full, so hot
 //!    keys cannot fill it. It is parked only while three quarters of the state are free.

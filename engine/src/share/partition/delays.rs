@@ -102,7 +102,7 @@ pub(super) fn unpark(offset: u64, hash: KeyHash, state: &mut State, cx: &ShareCo
 
 fn list(offset: u64, hash: KeyHash, key: Option<ByteVec>, state: &mut State, cx: &ShareContext) {
     state.write(Entry::LastFailure(PausedKey {
-        // Under `pause-partition`, `key` belongs to another message.
+        // Under `corelog.order=partition`, `key` belongs to another message.
         key: if hash == KeyHash::PARTITION {
             None
         } else {

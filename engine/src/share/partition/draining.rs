@@ -5,7 +5,7 @@
 //! Otherwise it answers only for the keys in the query, which are the next keys at the frontier and a page of the held keys.
 //! A message of an unfinished key makes it a *held key* ([`super::held_keys`]), until a later round finds it finished.
 //!
-//! The whole partition waits for its sources instead under `pause-partition`. The keys that it has admitted before
+//! The whole partition waits for its sources instead under `corelog.order=partition`. The keys that it has admitted before
 //! a reset of a source are *unchecked*. Rounds ask for them page by page, and hold those that are unfinished.
 //!
 //! Invariants:

@@ -31,7 +31,7 @@ pub(super) struct KeyHash(pub u64);
 
 impl KeyHash {
     pub const UNORDERED: Self = Self(0);
-    /// All messages under `pause-partition`.
+    /// All messages under `corelog.order=partition`.
     pub const PARTITION: Self = Self(1);
 
     pub fn is_ordered(self) -> bool {

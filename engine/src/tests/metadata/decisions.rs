@@ -274,7 +274,7 @@ fn valid_settings_apply_and_errors_name_the_key() {
         ("corelog.partitioner", "random"),
         ("corelog.durability", "none"),
         ("corelog.durability", "two-zones"),
-        ("corelog.key_order", "maybe"),
+        ("corelog.order", "maybe"),
         ("min.insync.replicas", "0"),
         ("unclean.leader.election.enable", "true"),
         ("remote.storage.enable", "maybe"),
@@ -506,8 +506,8 @@ fn added_partitions_match_kafka_routing_and_require_relaxed_key_order() {
     }
     let fewer = add_partitions(&image, id, 5, normal, &mut ids).unwrap_err();
     assert_eq!(fewer.rejection, Rejection::InvalidPartitions);
-    let strict = [config("corelog.key_order", "strict")];
-    let records = change_topic_settings(&image, id, &strict).unwrap();
+    let ordered = [config("corelog.order", "key")];
+    let records = change_topic_settings(&image, id, &ordered).unwrap();
     apply_all(&mut image, &records);
     let error = add_partitions(&image, id, 6, normal, &mut ids).unwrap_err();
     assert_eq!(error.rejection, Rejection::InvalidPartitions);

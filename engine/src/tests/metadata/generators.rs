@@ -15,7 +15,7 @@ use crate::ids::{
 use crate::metadata::record::{
     Address, BrokerRegistered, MetadataRecord, PartitionAssignment, ReplicaAssignment, TopicCreated,
 };
-use crate::metadata::settings::{KeyOrder, Partitioner, TimestampType, TopicSettings};
+use crate::metadata::settings::{Contract, Partitioner, TimestampType, TopicSettings};
 use crate::metadata::{
     BrokerMode, ClusterConfigChange, Durability, ElectionStarted, FeatureLevel, FeatureRange,
     GroupConfigChange, Image, LeaderAssigned, LossAccepted, RedriveChange, SubscriptionCreated,
@@ -78,7 +78,7 @@ fn settings() -> impl Strategy<Value = TopicSettings> {
         timestamp_type: [TimestampType::CreateTime, TimestampType::LogAppendTime]
             [usize::from(choices[0])],
         durability: [Durability::OneDisk, Durability::TwoZones][usize::from(choices[1])],
-        key_order: [KeyOrder::Relaxed, KeyOrder::Strict][usize::from(choices[2])],
+        order: [Contract::DeadLetter, Contract::PauseKey][usize::from(choices[2])],
         ..base_settings(choices[3])
     })
 }

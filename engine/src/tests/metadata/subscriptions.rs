@@ -233,7 +233,7 @@ fn records_that_lose_a_race_change_nothing() {
     let mut stale = vec![shop.plan_subscription("late", orders)];
     shop.change(orders, "", Some(4)).unwrap();
     stale.push(shop.plan_subscription("workers", orders));
-    stale.push(shop.plan_change(orders, "corelog.on_failure=pause-key", None));
+    stale.push(shop.plan_change(orders, "corelog.order=key", None));
     stale.push(delete_topic(&shop.image, orders, None));
     shop.subscribe("workers", orders).unwrap();
     stale.push(delete_topic(&shop.image, orders, None));
@@ -249,44 +249,34 @@ fn records_that_lose_a_race_change_nothing() {
 }
 
 #[test]
-fn contract_agrees_with_key_order_and_subscriptions() {
+fn order_changes_only_without_subscriptions() {
     let (mut shop, orders) = Shop::new();
     let invalid = Err(Rejection::InvalidConfig);
-    shop.change(orders, "corelog.key_order=strict", None)
-        .unwrap();
+    shop.change(orders, "corelog.order=key", None).unwrap();
     assert_eq!(
         shop.image.topic(orders).unwrap().settings.contract(),
         Contract::PauseKey
     );
-    assert_eq!(
-        shop.change(orders, "corelog.on_failure=dead-letter", None),
-        invalid
-    );
-    shop.change(
-        orders,
-        "corelog.key_order corelog.on_failure=pause-partition",
-        None,
-    )
-    .unwrap();
+    shop.change(orders, "corelog.order=partition", None)
+        .unwrap();
     assert_eq!(
         shop.change(orders, "cleanup.policy=compact", Some(4)),
         Err(Rejection::InvalidPartitions)
     );
-    shop.subscribe("workers", orders).unwrap();
-    assert_eq!(
-        shop.change(orders, "corelog.on_failure=pause-key", None),
-        invalid
-    );
+    let retries = shop.subscribe("workers", orders).unwrap();
+    let policy = shop.image.retry_policy(retries).unwrap();
+    assert!(policy.pauses_after_last_attempt && policy.waits_at_gap);
+    let continues = "corelog.after_last_attempt=continue corelog.on_gap=continue";
+    shop.change(orders, continues, None).unwrap();
+    let policy = shop.image.retry_policy(retries).unwrap();
+    assert!(!policy.pauses_after_last_attempt && !policy.waits_at_gap);
+    assert_eq!(shop.change(orders, "corelog.order=key", None), invalid);
     shop.commit(Ok(unsubscribe(&shop.image, "workers", orders)))
         .unwrap();
-    shop.change(orders, "corelog.on_failure", None).unwrap();
+    shop.change(orders, "corelog.order", None).unwrap();
     shop.subscribe("workers", orders).unwrap();
-    assert_eq!(
-        shop.change(orders, "corelog.key_order=strict", None),
-        invalid
-    );
-    shop.change(orders, "corelog.on_failure=converge-by-version", None)
-        .unwrap();
+    assert_eq!(shop.change(orders, "corelog.order=key", None), invalid);
+    shop.change(orders, "corelog.order=version", None).unwrap();
 }
 
 #[test]
@@ -315,7 +305,7 @@ fn group_settings_override_the_topic_and_are_validated() {
         assert_eq!((policy.attempts_max, policy.deadline_ms), expected);
     }
     for settings in [
-        "corelog.on_failure=pause-key",
+        "corelog.order=key",
         "corelog.retry.max.attempts=0",
         "corelog.lease.max.ms corelog.lease.max.ms",
         "share.session.timeout.ms=5000",
@@ -492,8 +482,7 @@ fn keys_are_checked_from_the_contract() {
     let (mut shop, orders) = Shop::new();
     let placement = |shop: &Shop, id| shop.image.topic(id).unwrap().settings.placement;
 
-    shop.change(orders, "corelog.on_failure=converge-by-version", None)
-        .unwrap();
+    shop.change(orders, "corelog.order=version", None).unwrap();
     assert_eq!(
         placement(&shop, orders),
         Some(KeyPlacement::Auto(KeyHashes::ALL))

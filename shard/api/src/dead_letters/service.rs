@@ -507,7 +507,7 @@ impl DeadLetters<'_> {
             .read_for(TopicAccess::Read, name, |topic| topic.settings.contract())?;
         if contract.is_ordered() {
             return Err(invalid(format!(
-                "topic {name} has corelog.on_failure={}, so later messages must not overtake a failed one; \
+                "topic {name} has corelog.order={}, so later messages must not overtake a failed one; \
                  retry it without committing, or use a share group",
                 contract.name()
             )));

@@ -22,7 +22,7 @@ fn members(fixture: &Fixture, name: &'static str, contract: &str) -> [Member; 2]
     fixture.create_topic(
         name,
         1,
-        json!({ "corelog.on_failure": contract, "corelog.retry.backoff.ms": "1" }),
+        json!({ "corelog.order": contract, "corelog.retry.backoff.ms": "1" }),
     );
     let leader = wait::for_value("a leader", || {
         zones::leader(&fixture.cluster.addresses(), name, 0)
@@ -41,7 +41,7 @@ fn members(fixture: &Fixture, name: &'static str, contract: &str) -> [Member; 2]
 fn late_acknowledgment_does_not_settle_a_redelivery() {
     let fixture = Fixture::standalone();
     let first = [range(0, 0, &[ACCEPT])];
-    let [mut member, _] = members(&fixture, "expired", "pause-partition");
+    let [mut member, _] = members(&fixture, "expired", "partition");
     set_lease(&fixture, "expired", 100);
     assert_eq!(member.acquire(1), [(0, 1)]);
     set_lease(&fixture, "expired", LONG_LEASE_MS);
@@ -60,7 +60,7 @@ fn late_acknowledgment_does_not_settle_a_redelivery() {
     assert_eq!(member.acquire(1), [(0, 2)]);
 
     // After a reset, the record is available while the session still considers its lease valid.
-    let [mut member, _] = members(&fixture, "reset", "pause-partition");
+    let [mut member, _] = members(&fixture, "reset", "partition");
     assert_eq!(member.acquire(1), [(0, 1)]);
     assert_eq!([-1, 3, 0].map(|offset| member.reset(offset).0), [1, 1, 0]);
     assert_eq!(acquired(&partition(member.fetch(1, &[]))), []);
@@ -77,7 +77,7 @@ fn acknowledgment_and_next_lease_share_a_write() {
         brokers: vec![broker],
     };
     let fixture = Fixture { cluster };
-    let [mut member, _] = members(&fixture, "jobs", "dead-letter");
+    let [mut member, _] = members(&fixture, "jobs", "none");
     member.publish(FETCHES as usize);
     assert_eq!(member.acquire(1), [(0, 1)]);
     let mut http = fixture.broker().http().unwrap();
@@ -100,7 +100,7 @@ fn acknowledgment_and_next_lease_share_a_write() {
 #[test]
 fn session_belongs_to_its_connection() {
     let fixture = Fixture::standalone();
-    let [mut owner, mut other] = members(&fixture, "unordered", "dead-letter");
+    let [mut owner, mut other] = members(&fixture, "unordered", "none");
     assert_eq!(owner.acquire(1), [(0, 1)]);
     other.epoch = owner.epoch;
     assert_eq!(
@@ -117,7 +117,7 @@ fn session_belongs_to_its_connection() {
     assert_eq!(other.acquire(1), [(0, 2)]);
 
     // A disconnected worker may still be processing its record.
-    let [mut owner, mut other] = members(&fixture, "ordered", "pause-partition");
+    let [mut owner, mut other] = members(&fixture, "ordered", "partition");
     assert_eq!(owner.acquire(1), [(0, 1)]);
     drop(owner);
     for number in 0..9 {
@@ -135,7 +135,7 @@ fn session_belongs_to_its_connection() {
 #[test]
 fn default_acquire_mode_completes_a_nearly_complete_batch() {
     let fixture = Fixture::standalone();
-    let [mut member, _] = members(&fixture, "jobs", "dead-letter");
+    let [mut member, _] = members(&fixture, "jobs", "none");
     member.acquire(2);
     for (mode, batch, expected) in [(0, 10, 10), (0, 11, 8), (1, 10, 8)] {
         member.publish(batch);
@@ -157,7 +157,7 @@ fn default_acquire_mode_completes_a_nearly_complete_batch() {
 #[test]
 fn gap_for_a_real_record_releases_it() {
     let fixture = Fixture::standalone();
-    let [mut member, _] = members(&fixture, "jobs", "pause-partition");
+    let [mut member, _] = members(&fixture, "jobs", "partition");
     assert_eq!(member.acquire(1), [(0, 1)]);
     assert_eq!(
         member.acknowledge(&[range(0, 0, &[AcknowledgementBatch::GAP])]),
@@ -169,7 +169,7 @@ fn gap_for_a_real_record_releases_it() {
 #[test]
 fn heartbeat_fixes_the_start_offset_and_checks_the_group_type() {
     let fixture = Fixture::standalone();
-    let [mut member, _] = members(&fixture, "jobs", "dead-letter");
+    let [mut member, _] = members(&fixture, "jobs", "none");
     member.join();
     member.publish(1);
     assert_eq!(member.acquire(1), [(2, 1)]);
@@ -180,7 +180,7 @@ fn heartbeat_fixes_the_start_offset_and_checks_the_group_type() {
         ("native", "native", true),
         ("mixed", "__consumer_offsets", false),
     ] {
-        let [mut member, _] = members(&fixture, name, "dead-letter");
+        let [mut member, _] = members(&fixture, name, "none");
         let request = ShareGroupHeartbeatRequest {
             group_id: name.into(),
             member_id: "member".into(),
@@ -194,7 +194,7 @@ fn heartbeat_fixes_the_start_offset_and_checks_the_group_type() {
         assert_eq!(member.position().is_none(), skip_subscribe);
     }
 
-    let [mut member, _] = members(&fixture, "classic", "dead-letter");
+    let [mut member, _] = members(&fixture, "classic", "none");
     member
         .connection
         .commit("classic", "classic", 0, 1)
@@ -220,7 +220,7 @@ fn heartbeat_fixes_the_start_offset_and_checks_the_group_type() {
 #[test]
 fn each_receipt_has_its_own_result() {
     let fixture = Fixture::standalone();
-    let [mut member, mut other] = members(&fixture, "jobs", "dead-letter");
+    let [mut member, mut other] = members(&fixture, "jobs", "none");
     let probe = ShareFetchRequest {
         probe: true,
         ..member.fetch_request(1, &[])
@@ -270,7 +270,7 @@ fn each_receipt_has_its_own_result() {
 #[test]
 fn former_leader_redirects_fetches_and_accepts_acknowledgments() {
     let fixture = Fixture::zones();
-    let [mut member, _] = members(&fixture, "jobs", "pause-partition");
+    let [mut member, _] = members(&fixture, "jobs", "partition");
     assert_eq!(member.acquire(1), [(0, 1)]);
     let addresses = fixture.cluster.addresses();
     let leader = wait::for_value("a leader", || zones::leader(&addresses, "jobs", 0));

@@ -381,7 +381,7 @@ fn seed_leases(secured: &Secured, is_new: bool) -> Vec<Value> {
     if is_new {
         post(
             "topics",
-            json!({ "name": "leased", "partitions": 1, "settings": { "corelog.on_failure": "pause-key" } }),
+            json!({ "name": "leased", "partitions": 1, "settings": { "corelog.order": "key" } }),
         );
         let messages =
             ["a", "b", "c", "d"].map(|key| json!({ "message_key": key, "payload": "hidden" }));

@@ -153,7 +153,7 @@ impl World {
         let old = self.current_contract();
         let new = self.rng.pick(&contracts);
         let partition = self.source_partitions()[0];
-        if old != new && self.change_setting(partition, "corelog.on_failure", new.to_string()) {
+        if old != new && self.change_setting(partition, "corelog.order", new.order()) {
             self.trace.cover("changed contract");
             self.trace
                 .cover_if(has_groups, "changed contract of a share group");
@@ -165,7 +165,7 @@ impl World {
         let topic = self.topic_named(SOURCE_TOPIC);
         let name = topic.map(|topic| topic.settings.contract().name());
         let mut contracts = Feature::CONTRACTS.into_iter();
-        let found = contracts.find(|contract| Some(contract.to_string().as_str()) == name);
+        let found = contracts.find(|contract| Some(contract.order().as_str()) == name);
         found.unwrap_or(Feature::DeadLetter)
     }
 

@@ -24,7 +24,7 @@ impl<'a, D: Deployment> Group<'a, D> {
         partitions: usize,
         contract: &str,
     ) -> Self {
-        let settings = json!({ "corelog.on_failure": contract, "corelog.retry.max.attempts": "2", "corelog.retry.backoff.ms": "1" });
+        let settings = json!({ "corelog.order": contract, "corelog.retry.max.attempts": "2", "corelog.retry.backoff.ms": "1" });
         fixture.create_topic(name, partitions, settings);
         Self::open(fixture, name)
     }

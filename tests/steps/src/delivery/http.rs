@@ -30,7 +30,7 @@ impl<'a, D: Deployment> Queue<'a, D> {
             name,
             partitions,
             json!({
-                "corelog.on_failure": contract,
+                "corelog.order": contract,
                 "corelog.retry.backoff.ms": "10",
                 // The retention must exceed the delays of the tests.
                 "retention.ms": (7 * DAY_MS).to_string(),

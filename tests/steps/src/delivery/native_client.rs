@@ -56,7 +56,7 @@ pub fn fill(
     fixture.create_topic(
         topic,
         partitions,
-        json!({ "corelog.on_failure": "pause-key", "corelog.retry.backoff.ms": "10" }),
+        json!({ "corelog.order": "key", "corelog.retry.backoff.ms": "10" }),
     );
     let message = |number: usize| json!({ "message_key": (number % keys).to_string(), "payload": number.to_string() });
     fixture.publish_json(topic, (0..count).map(message).collect());

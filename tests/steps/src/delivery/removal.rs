@@ -7,7 +7,7 @@ use crate::deployment::Deployment;
 
 pub fn compacted(contract: &str) -> Value {
     json!({
-        "corelog.on_failure": contract,
+        "corelog.order": contract,
         "corelog.retry.backoff.ms": "10",
         "cleanup.policy": "compact",
         "segment.ms": "300",

@@ -33,7 +33,7 @@ struct Case {
 /// Creates a topic in which every record has its own key, so that each has its own delivery state.
 fn create_topic(fixture: &Fixture, partitions: i32) -> Uuid {
     let secured = &fixture.secured;
-    let settings = json!({ "corelog.on_failure": "pause-key", "corelog.partitioner": "client" });
+    let settings = json!({ "corelog.order": "key", "corelog.partitioner": "client" });
     let topic = json!({ "name": TOPIC, "partitions": partitions, "settings": settings });
     secured.call(ADMIN, "POST", "/v1/topics", &topic);
     secured.wait_everywhere(ADMIN, &format!("/v1/topics/{TOPIC}"), |_| true);

@@ -169,6 +169,9 @@ impl World {
             },
             policy: RetryPolicy {
                 contract,
+                pauses_after_last_attempt: contract.is_ordered(),
+                waits_at_gap: false,
+                outage_ms_max: 0,
                 attempts_max: 3,
                 backoff_ms: 1_000,
                 backoff_max_ms: 3_000,
@@ -269,7 +272,7 @@ impl World {
         let topic = self.subscription.source;
         let change = TopicChange {
             topic,
-            settings: vec![("corelog.on_failure".into(), Some("pause-key".into()))],
+            settings: vec![("corelog.order".into(), Some("key".into()))],
             partitions: Some(2 * offsets.len() as u32),
             ..TopicChange::default()
         };

@@ -129,13 +129,13 @@ impl World {
     }
 
     fn create_shared_dead_letter_topic(&mut self) {
-        let (partitions, key_order) = self.rng.pick(&[(1, "relaxed"), (3, "strict")]);
+        let (partitions, order) = self.rng.pick(&[(1, "none"), (3, "key")]);
         let request = TopicRequest {
             tenant: self.plan.tenant_of(SHARED_DEAD_LETTER_TOPIC).into(),
             name: SHARED_DEAD_LETTER_TOPIC.into(),
             partitions,
             replication_factor: -1,
-            configs: vec![("corelog.key_order".into(), Some(key_order.into()))],
+            configs: vec![("corelog.order".into(), Some(order.into()))],
             ..TopicRequest::default()
         };
         let image = &self.consensus.image;

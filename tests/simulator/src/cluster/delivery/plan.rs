@@ -74,9 +74,9 @@ impl Plan {
             return;
         }
         let features = self.features;
-        let name = contract(features).to_string();
+        let name = contract(features).order();
         let settings = &mut self.topics[0].settings;
-        *settings = configured(settings, &[("corelog.on_failure", &name)]);
+        *settings = configured(settings, &[("corelog.order", &name)]);
         let messages = &mut self.messages;
         messages.keys = rng.pick(&[2, 6, 40]);
         messages.hot_key_percent = rng.pick(&[0, 30, 80]);

@@ -119,14 +119,14 @@ fn short_retention() -> Plan {
 }
 
 fn few_parked_messages() -> Plan {
-    let mut plan = standalone(1, &[("corelog.on_failure", "pause-key")]);
+    let mut plan = standalone(1, &[("corelog.order", "key")]);
     plan.core.share.parked_max = 8;
     plan
 }
 
 fn compacted() -> Plan {
     let configs = [
-        ("corelog.on_failure", "pause-key"),
+        ("corelog.order", "key"),
         ("cleanup.policy", "compact,delete"),
         ("delete.retention.ms", "0"),
         ("min.cleanable.dirty.ratio", "0.01"),
