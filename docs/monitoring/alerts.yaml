@@ -229,7 +229,7 @@ groups:
           summary: "group {{ $labels.group }} of tenant {{ $labels.tenant }} has paused keys in {{ $labels.topic }}"
 
       - alert: CorelogDeliveryStalled
-        expr: max by (instance, reason) (avg_over_time(corelog_share_stalled_partitions[5m])) > 0.5
+        expr: max by (instance, reason) (avg_over_time(corelog_share_stalled_partitions{reason!="paused"}[5m])) > 0.5
         for: 5m
         labels: {severity: page}
         annotations:

@@ -1,21 +1,24 @@
 //! `dlq`: lists, shows and redrives the dead letters of a group.
 
 use std::fs::File;
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use corelog_api::dead_letters::{
-    DeadLetter, DeadLetterQuery, EmptyRequest, Redrive, RedrivePreview, RedriveRequest,
-    RedriveState, Selection,
+    CorrectionRequest, DeadLetter, DeadLetterQuery, EmptyRequest, Redrive, RedrivePreview,
+    RedriveRequest, RedriveState, Selection,
 };
 use corelog_api::share::ErrorClass;
-use corelog_api::{Operation, Verbatim, operations};
+use corelog_api::{Field, Operation, Verbatim, operations};
 use corelog_client::admin::AdminClient;
 use corelog_client::core::{ConsumerSettings, StartAt};
 use corelog_client::tokio::Consumer;
+use serde_json::json;
 
 use super::consume::parse_start;
 use super::group::SubscriptionArguments;
@@ -38,6 +41,9 @@ const STALL_NOTICE_DELAY: Duration = Duration::from_secs(5);
 /// How long `show --payload-file` waits for the dead letter's record, in milliseconds.
 const FETCH_TIMEOUT_MS: u64 = 15_000;
 
+/// `correct` reads at most this many bytes, which is more than a broker accepts.
+const CORRECTION_BYTES_MAX: u64 = 1 << 20;
+
 type Entry = WithDecoded<Verbatim<DeadLetter>>;
 
 /// Subcommands of `dlq`.
@@ -50,6 +56,8 @@ pub enum DlqCommand {
     Show(ShowArguments),
     /// Deliver dead letters to their group again.
     Redrive(RedriveArguments),
+    /// Deliver one dead letter again with another payload. It keeps its id, key and headers.
+    Correct(CorrectArguments),
     /// Show the progress of redrives.
     Status(StatusArguments),
     /// Pause a redrive.
@@ -167,6 +175,18 @@ pub struct RedriveArguments {
     filter: Filter,
 }
 
+/// Arguments of `correct`.
+#[derive(Args, Debug)]
+pub struct CorrectArguments {
+    /// The file with the new payload, of at most 256 KiB. `-` reads standard input.
+    #[arg(long, value_name = "FILE")]
+    payload_file: PathBuf,
+    #[command(flatten)]
+    subscription: SubscriptionArguments,
+    #[command(flatten)]
+    filter: Filter,
+}
+
 /// Arguments of `status`.
 #[derive(Args, Debug)]
 pub struct StatusArguments {
@@ -200,6 +220,7 @@ pub fn run(command: &DlqCommand, output: &Output) -> Result<(), Failure> {
         }
         DlqCommand::Show(arguments) => show(arguments, output),
         DlqCommand::Redrive(arguments) => redrive(arguments, output),
+        DlqCommand::Correct(arguments) => correct(arguments, output),
         DlqCommand::Status(arguments) => status(arguments, output),
         DlqCommand::Pause(arguments) => control(arguments, operations::pause_redrive, output),
         DlqCommand::Resume(arguments) => control(arguments, operations::resume_redrive, output),
@@ -442,6 +463,57 @@ fn redrive(arguments: &RedriveArguments, output: &Output) -> Result<(), Failure>
     output.result(&redrive, |_| {
         format!("started redrive {id}; follow it with `corelog dlq status {group} {id} --wait`")
     })
+}
+
+fn correct(arguments: &CorrectArguments, output: &Output) -> Result<(), Failure> {
+    let SubscriptionArguments {
+        group,
+        topic,
+        connection,
+    } = &arguments.subscription;
+    let path = &arguments.payload_file;
+    let mut payload = Vec::new();
+    let mut read =
+        |input: &mut dyn Read| input.take(CORRECTION_BYTES_MAX).read_to_end(&mut payload);
+    let result = if path == Path::new("-") {
+        read(&mut io::stdin())
+    } else {
+        File::open(path).and_then(|mut file| read(&mut file))
+    };
+    result.map_err(|error| Failure::io(path.display(), &error))?;
+
+    let brokers = connection.discover()?;
+    let query = DeadLetterQuery::from(arguments.filter.selection(topic));
+    let mut found = Vec::new();
+    for page in brokers.pages(operations::list_dead_letters(group, &query)) {
+        let entries = page?.verbatim_items().into_iter();
+        found.extend(entries.filter(|entry| entry.redriven != Some(true)));
+        if found.len() > 1 {
+            return Err(Failure::usage(
+                "several dead letters match; select one with --partition, --offset or --since",
+            ));
+        }
+    }
+    let entry = found.pop().ok_or_else(|| {
+        Failure::new(format!(
+            "no dead letter matches that was not redriven; list them with `corelog dlq list {group} --topic {topic}`"
+        ))
+    })?;
+    let request = CorrectionRequest {
+        topic: topic.clone(),
+        dead_letter_topic: query.dead_letter_topic,
+        dead_letter_partition: entry.dead_letter_partition,
+        dead_letter_offset: entry.dead_letter_offset,
+        payload: Field::Absent,
+        payload_base64: STANDARD.encode(payload).into(),
+    };
+    brokers.call(&operations::correct_dead_letter(group, &request))?;
+    let partition = entry.message.partition;
+    let offset = entry.message.offset;
+    output.result(
+        &json!({ "partition": partition, "offset": offset, "status": "redriven" }),
+        |_| format!("redrove {topic}/{partition} offset {offset} with the new payload"),
+    )
 }
 
 fn format_preview(preview: &RedrivePreview) -> String {

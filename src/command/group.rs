@@ -31,10 +31,16 @@ pub enum GroupCommand {
     /// Delete a group that has no members, including its offsets and pending retries.
     #[command(visible_alias = "rm")]
     Delete(GroupArguments),
+    /// Stop leasing messages to the workers of a share group.
+    Pause(GroupArguments),
+    /// Resume a paused share group.
+    Resume(GroupArguments),
     /// List the keys or partitions of a share group that wait for a failed message.
     Paused(SubscriptionArguments),
     /// Give up the failed message of a paused key or partition, so that its successors are delivered.
     Skip(delivery::SkipArguments),
+    /// Give up the dead letters of all paused keys that match a filter.
+    SkipMatching(delivery::SkipMatchingArguments),
     /// Show or change the settings of a group.
     #[command(visible_alias = "alter")]
     Settings(delivery::SettingsArguments),
@@ -62,7 +68,7 @@ pub struct ResetArguments {
     connection: ConnectionArguments,
 }
 
-/// Arguments of `describe` and `delete`.
+/// Arguments of `describe`, `delete`, `pause` and `resume`.
 #[derive(Args, Debug)]
 pub struct GroupArguments {
     /// Group id.
@@ -79,6 +85,9 @@ pub fn run(command: &GroupCommand, output: &Output) -> Result<(), Failure> {
         GroupCommand::Describe(arguments) => describe::run(arguments, output),
         GroupCommand::Reset(arguments) => reset(arguments, output),
         GroupCommand::Delete(arguments) => delete(arguments, output),
+        GroupCommand::Pause(arguments) => delivery::set_paused(arguments, true, output),
+        GroupCommand::Resume(arguments) => delivery::set_paused(arguments, false, output),
+        GroupCommand::SkipMatching(arguments) => delivery::skip_matching(arguments, output),
         GroupCommand::Paused(arguments) => delivery::paused(arguments, output),
         GroupCommand::Skip(arguments) => delivery::skip(arguments, output),
         GroupCommand::Settings(arguments) => delivery::settings(arguments, output),

@@ -123,6 +123,34 @@ await run(async ({ page, api, send, open, follow, see, click, fill, card, dialog
   await until("the redriven message", async () => (await lease()).some((message) => message.message_key === "alice"));
   await see("completed", card("Redrives"));
 
+  // Two more dead letters: one is corrected, and a filter skips the other.
+  await api("POST", "topics", { name: "fixes", partitions: 1, settings: { "corelog.order": "key" } });
+  const broken = ["carol", "dave"].map((message_key) => ({ message_key, payload: "broken" }));
+  await api("POST", "topics/fixes/messages:publish", { messages: broken });
+  const leaseFixes = async () =>
+    (await api("POST", "groups/fixer/messages:fetch", { topic: "fixes", lease_ms: 600_000, max_wait_ms: 10_000 })).messages;
+  const receipts = (await leaseFixes()).map((message) => message.receipt);
+  await api("POST", "groups/fixer/messages:nack", { receipts, error_class: "permanent" });
+  await follow("Groups");
+  await follow("fixer");
+  await click("Pause group…");
+  await click("Pause group", dialog);
+  await click("Resume group…");
+  await click("Resume group", dialog);
+  await see("Pause group…");
+  await follow("Dead letters");
+  await follow("fixer");
+  await click("Skip matching…");
+  await see("2 paused keys", dialog);
+  await fill("Key starts with", "da");
+  await see("1 paused key", dialog);
+  await click("Skip messages", dialog);
+  await pausedRow("dave").waitFor({ state: "detached" });
+  await click("Correct…", card("Dead letters").getByRole("row").filter({ hasText: "carol" }));
+  await dialog.getByRole("textbox").fill("fixed");
+  await click("Redrive", dialog);
+  assert.deepEqual((await leaseFixes()).map((message) => message.payload), ["fixed"]);
+
   // At one message per second, this redrive outlasts the test.
   const jobs = Array.from({ length: 500 }, () => ({ payload: "job" }));
   await api("POST", "topics", { name: "jobs", partitions: 1, settings: { "corelog.order": "none" } });

@@ -87,9 +87,43 @@ async function skip(group, topic, paused) {
   await post(path`v1/groups/${group.group}/keys:skip`, body);
 }
 
+/** Sends `keys:skip-matching` for every page, and returns the number of keys in the responses. */
+async function skipMatching(group, body, signal) {
+  let count = 0;
+  let page_token;
+  do {
+    const page = await post(path`v1/groups/${group.group}/keys:skip-matching`, { ...body, page_token }, { signal });
+    count += page.paused.length;
+    page_token = page.next_page_token;
+  } while (page_token);
+  return count;
+}
+
+/** Counts the paused keys that a filter selects, and skips their dead letters once the user confirms. */
+function SkipMatchingDialog({ group, topic, onSkip, onClose }) {
+  const [form, bind] = useForm({ prefix: "", error: "" });
+  const body = { topic, key_prefix: form.prefix || undefined, error_contains: form.error || undefined };
+  const count = usePoll((signal) => skipMatching(group, { ...body, dry_run: true }, signal).then((keys) => ({ keys })), [body], null);
+  return html`
+    <${Confirmation} title="Skip the matching dead letters?" verb="Skip messages" onClose=${onClose}
+      perform=${() => skipMatching(group, body).then(onSkip)}>
+      <${Field} label="Key starts with"><input placeholder="any" ...${bind("prefix")} /><//>
+      <${Field} label="Error contains"><input placeholder="any" ...${bind("error")} /><//>
+      <${Loaded} poll=${count}>
+        ${({ keys }) => html`<p>
+          The group gives up the dead letters of <strong>${format.plural(keys, "paused key")}</strong>. A skipped message cannot
+          be redriven to this group.
+        </p>`}
+      <//>
+    <//>
+  `;
+}
+
 function PausedKeys({ group, topic, mayChange, onRedrive }) {
   const [poll, pager] = usePagedList(path`v1/groups/${group.group}/paused-keys`, { topic }, 3_000);
   const [skipped, setSkipped] = useState(null);
+  const [isFiltering, setFiltering] = useState(false);
+  const skipMany = mayChange && poll.data?.paused.length > 0 && html`<button onClick=${() => setFiltering(true)}>Skip matching…</button>`;
   const actions = (it) => html`
     <div class="actions end nowrap">
       ${onRedrive && it.retry_at_ms === null && html`<button onClick=${() => onRedrive(onlyMessage(it))}>Redrive…</button>`}
@@ -116,7 +150,11 @@ function PausedKeys({ group, topic, mayChange, onRedrive }) {
   ];
   const rowKey = (it) => `${it.partition}/${it.offset}`;
   return html`
-    <${Card} title="Paused keys" note="Later messages of these keys wait for a failed or delayed one">
+    <${Card} title="Paused keys" note="Later messages of these keys wait for a failed or delayed one" actions=${skipMany}>
+      ${
+        isFiltering &&
+        html`<${SkipMatchingDialog} group=${group} topic=${topic} onSkip=${poll.reload} onClose=${() => setFiltering(false)} />`
+      }
       <${Loaded} poll=${poll}>
         ${({ paused }) => html`<${Table} columns=${sortableUnlessPaged(columns, pager)} rows=${paused}
           rowKey=${rowKey} empty="No key is paused." />`}
@@ -143,15 +181,34 @@ const HISTORY_COLUMNS = [
   ["Error", (it) => failure(it, 1024)],
 ];
 
+/** Redrives a dead letter with a text payload that the user has edited. */
+function CorrectionDialog({ group, topic, deadLetter, onCorrect, onClose }) {
+  const [form, bind] = useForm({ payload: deadLetter.payload });
+  const { dead_letter_partition, dead_letter_offset } = deadLetter;
+  const body = { topic, dead_letter_partition, dead_letter_offset, payload: form.payload };
+  return html`
+    <${Confirmation} title="Redrive with another payload?" verb="Redrive" onClose=${onClose}
+      perform=${() => post(path`v1/groups/${group.group}/dead-letters:correct`, body).then(onCorrect)}>
+      <p>The message keeps its id, key and headers. Only this group receives the new payload.</p>
+      <${Field} label="Payload"><textarea rows="10" ...${bind("payload")} /><//>
+    <//>
+  `;
+}
+
 function DeadLetterList({ group, topic, filter, onRedrive, onDenied }) {
   // A filtered list scans the dead-letter topic, which counts against the tenant's quota.
   const [poll, pager] = usePagedList(path`v1/groups/${group.group}/dead-letters`, { topic, ...filter }, 5_000);
   useEffect(() => onDenied(isDenied(poll.error)), [poll.error]);
   const [opened, open] = useState(null);
-  const status = (it) =>
-    it.redriven
-      ? html`<${Badge} tone="good">redriven<//>`
-      : onRedrive && html`<button onClick=${() => onRedrive(onlyMessage(it))}>Redrive…</button>`;
+  const [corrected, setCorrected] = useState(null);
+  const mayCorrect = usePermissions({ topic }).data?.("topic", "write") && group.type === "share";
+  const actions = (it) => html`
+    <div class="actions end nowrap">
+      <button onClick=${() => onRedrive(onlyMessage(it))}>Redrive…</button>
+      ${mayCorrect && typeof it.payload === "string" && html`<button onClick=${() => setCorrected(it)}>Correct…</button>`}
+    </div>
+  `;
+  const status = (it) => (it.redriven ? html`<${Badge} tone="good">redriven<//>` : onRedrive && actions(it));
   const columns = [
     numberColumn("Partition", (it) => it.partition, String),
     ["Offset", (it) => html`<${OffsetButton} message=${it} onOpen=${open} />`, "number", (it) => it.offset],
@@ -169,6 +226,11 @@ function DeadLetterList({ group, topic, filter, onRedrive, onDenied }) {
   return html`
     <${Loaded} poll=${poll}>${table}<//>
     ${pager}
+    ${
+      corrected &&
+      html`<${CorrectionDialog} group=${group} topic=${topic} deadLetter=${corrected} onCorrect=${poll.reload}
+      onClose=${() => setCorrected(null)} />`
+    }
     ${
       opened &&
       html`<${MessageDialog} message=${opened} onClose=${() => open(null)}>

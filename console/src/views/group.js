@@ -1,6 +1,6 @@
 // One group: its lag and members, and the tabs for dead letters and resets.
 
-import { path, request } from "../api.js";
+import { patch, path, request } from "../api.js";
 import { Chart } from "../chart.js";
 import {
   Badge,
@@ -89,6 +89,18 @@ function Members({ group }) {
   `;
 }
 
+function PauseButton({ group, onChange }) {
+  const isPaused = group.partitions.some(({ share }) => share?.stall === "paused");
+  const settings = { "corelog.paused": isPaused ? null : "true" };
+  const verb = isPaused ? "Resume" : "Pause";
+  const perform = () => patch(path`v1/groups/${group.group}/settings`, { settings }).then(onChange);
+  return html`
+    <${ConfirmButton} title="${verb} this group?" verb="${verb} group" perform=${perform}>
+      <p>While the group is paused, its workers receive no messages, and can still settle those that they hold.</p>
+    <//>
+  `;
+}
+
 const TABS = [
   ["lag", "Lag", Lag],
   ["members", "Members", Members],
@@ -113,7 +125,11 @@ export function Group({ parameters }) {
       </p>
     <//>
   `;
-  const actions = html`<${Badge}>${poll.data?.type} group<//>${may?.("group", "delete") && deletion}`;
+  const pausing =
+    poll.data?.type === "share" &&
+    may?.("group", "alter_configs") &&
+    html`<${PauseButton} group=${poll.data} onChange=${poll.reload} />`;
+  const actions = html`<${Badge}>${poll.data?.type} group<//>${pausing}${may?.("group", "delete") && deletion}`;
   const href = (tab) => link("group", { group: name, tab });
   const content = (Content) => html`
     <${Loaded} poll=${poll}>

@@ -268,13 +268,15 @@ pub enum Rule {
     PartialLossCounted,
     /// A topic with versions grows with a cutover. If broken, a moved key continues with lower versions.
     VersionedCutover,
+    /// An ordered dead letter is not redriven once its key has moved. If broken, two partitions deliver the key at once.
+    MovedKeyNotRedriven,
     /// A broker uses the time of a majority. If broken, it uses its own clock.
     MajorityTime,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 117] = [
+    pub const ALL: [Self; 118] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -391,6 +393,7 @@ impl Rule {
         Self::CopiedTombstoneKept,
         Self::PartialLossCounted,
         Self::VersionedCutover,
+        Self::MovedKeyNotRedriven,
         Self::MajorityTime,
     ];
 

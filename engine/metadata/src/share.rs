@@ -40,6 +40,8 @@ pub struct RetryPolicy {
     pub waits_at_gap: bool,
     /// How long the group backs off while nearly all messages fail, before attempts count again. Zero turns this off.
     pub outage_ms_max: u64,
+    /// Whether an operator has paused the group (`corelog.paused`).
+    pub is_paused: bool,
     /// Maximum number of deliveries, including the first.
     pub attempts_max: u32,
     /// The backoff after the first failure. It doubles with each attempt.

@@ -153,6 +153,7 @@ impl Image {
             pauses_after_last_attempt: source.settings.pauses_after_last_attempt(),
             waits_at_gap: source.settings.waits_at_gap(),
             outage_ms_max: value(&[GroupSetting::OutageMaxMs], Setting::OutageMaxMs)?,
+            is_paused: config.value(GroupSetting::Paused) == Some("true"),
             attempts_max: value(&attempts, Setting::RetryMaxAttempts)? as u32,
             backoff_ms: value(&[GroupSetting::RetryBackoffMs], Setting::RetryBackoffMs)?,
             backoff_max_ms: value(

@@ -11,8 +11,10 @@
 //!    nothing, and a stale one is rejected.
 //! 3. A lease or a settlement is reported only after it is committed to the retry log.
 //! 4. Under an ordered contract, a key or partition has one outstanding message, and its successor
-//!    is delivered only after the acknowledgment is committed. Leases survive a failover.
-//! 5. Retries, dead letters and redrives keep a message's identity, content and history.
+//!    is delivered only after the acknowledgment is committed, or the dead letter if the key continues.
+//!    Leases survive a failover.
+//! 5. Retries, dead letters and redrives keep a message's identity, content and history. Only an operator's
+//!    [`Correction`] replaces its value.
 //! 6. A failure produces exactly one dead letter, which is redriven at most once to its own group.
 //! 7. Memory is bounded, and the backlog of one key does not delay other keys.
 //! 8. A settlement is never rejected for a quota. Lag includes parked messages.

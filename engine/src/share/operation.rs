@@ -6,11 +6,11 @@ use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
 use super::{
-    ConsumerFailure, FindCopies, FoundCopies, Holder, InspectedMessage, Inspection, KeyQuery,
-    Outcome, PausedKey, RedriveCandidate, SessionEnd, SessionId, Settled, Settlement, ShareStatus,
-    UnfinishedKeys, WorkerReservation, WorkerState,
+    ConsumerFailure, Correction, FindCopies, FoundCopies, Holder, InspectedMessage, Inspection,
+    KeyQuery, Outcome, PausedKey, RedriveCandidate, SessionEnd, SessionId, Settled, Settlement,
+    ShareStatus, UnfinishedKeys, WorkerReservation, WorkerState,
 };
-use crate::ids::{Offset, PartitionId};
+use crate::ids::{Offset, PartitionId, PartitionIndex};
 use crate::rejection::Rejection;
 use crate::request_table::{LogRules, RetrySafety, requests};
 
@@ -112,8 +112,9 @@ requests! {
     }
 
     /// Whether all messages below this offset are finished, including those in the partition's own sources.
+    /// `added` is the partition that asks.
     #[n(9)]
-    IsDrained(#[n(0)] offset: Offset) -> bool {
+    IsDrained(#[n(0)] offset: Offset, #[n(1)] added: PartitionIndex) -> bool {
         access: Access::Brokers,
         retry: RetrySafety::ReadOnly,
         needs_writable_log: false,
@@ -149,6 +150,24 @@ requests! {
     FindRedrivable(#[n(0)] candidates: Vec<RedriveCandidate>) -> Vec<bool> {
         access: Access::Describe,
         retry: RetrySafety::ReadOnly,
+        needs_writable_log: true,
+    }
+
+    /// Gives up those of these messages that were dead-lettered and block their key or partition, and returns their offsets.
+    #[n(25)]
+    SkipPaused(#[n(0)] offsets: Vec<Offset>) -> Vec<Offset> {
+        access: Access::Consume,
+        // The response to a repetition would omit the messages that the first request has skipped.
+        retry: RetrySafety::Never,
+        needs_writable_log: true,
+    }
+
+    /// Redrives one dead letter. Returns `false` if a redrive would ignore or defer it.
+    #[n(26)]
+    RedriveCorrected(#[n(0)] correction: Correction) as Correction -> bool {
+        access: Access::Consume,
+        // A repetition would report that nothing was redriven.
+        retry: RetrySafety::Never,
         needs_writable_log: true,
     }
 

@@ -1,5 +1,6 @@
 //! The arguments and the results of requests to the leader of a retry log. Offsets refer to the source partition.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -8,7 +9,7 @@ use bytes::Bytes;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
-use super::RedriveId;
+use super::{Message, RedriveId};
 use crate::encoding::byte_strings;
 use crate::ids::{Offset, PartitionId, PartitionIndex};
 use crate::metadata::share::ErrorClass;
@@ -18,6 +19,12 @@ use crate::time::Monotonic;
 
 /// Longest error text of a failure, in bytes.
 pub const ERROR_BYTES_MAX: usize = 1_024;
+
+/// The length to which a [`PausedKey`] truncates its key, in bytes.
+pub const LISTED_KEY_BYTES_MAX: usize = 256;
+
+/// The length to which a [`PausedKey`] truncates its error text, in bytes.
+pub const LISTED_ERROR_BYTES_MAX: usize = 128;
 
 /// Identifies the messages that one fetch leased from one retry log. Never reused in that log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
@@ -162,14 +169,25 @@ pub struct LeasedRange {
 }
 
 /// The message of a dead letter that has not been redriven.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct RedriveCandidate {
     /// The offset.
     #[n(0)]
     pub offset: Offset,
-    /// Whether it has a key.
+    /// The key.
+    #[cbor(n(1), with = "byte_strings")]
+    pub key: Option<Bytes>,
+}
+
+/// A dead letter to redrive with another value.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Correction {
+    /// The [`super::DeadLetter::sequence`].
+    #[n(0)]
+    pub sequence: u64,
+    /// The message of the dead letter, with the new value.
     #[n(1)]
-    pub has_key: bool,
+    pub message: Box<Message>,
 }
 
 /// Asks a source which keys have unfinished messages below a cutover offset. Keys are hashed with the subscription's secret.
@@ -184,6 +202,9 @@ pub struct KeyQuery {
     /// The response covers all keys if that takes at most this many entries.
     #[n(2)]
     pub listed_max: usize,
+    /// The added partition that asks.
+    #[n(3)]
+    pub added: PartitionIndex,
 }
 
 /// The response to a [`KeyQuery`].
@@ -259,7 +280,7 @@ pub enum Outcome {
     /// The lease now ends after this many milliseconds.
     #[n(2)]
     Extend(#[n(0)] u32),
-    /// The message never reached a worker. It is available again, and the attempt does not count.
+    /// The message never reached a worker, or its worker hands it back. It is available again, and the attempt does not count.
     #[n(3)]
     Return,
 }
@@ -415,6 +436,9 @@ pub enum Stall {
     /// A cutover added the partition, and the group has not reached the cutover offset of one of its sources.
     #[n(5)]
     Draining,
+    /// An operator has paused the group.
+    #[n(16)]
+    Paused,
 }
 
 /// Message counts that are stored in the retry log, and so survive a failover.
@@ -540,7 +564,8 @@ impl LeasedRange {
 
 impl Stall {
     /// Every reason.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
+        Self::Paused,
         Self::FailedMessage,
         Self::StateLimit,
         Self::DeadLetterRate,
@@ -552,6 +577,7 @@ impl Stall {
     /// The name in the HTTP API and in metrics.
     pub const fn name(self) -> &'static str {
         match self {
+            Self::Paused => "paused",
             Self::FailedMessage => "failed_message",
             Self::StateLimit => "state_limit",
             Self::DeadLetterRate => "dead_letter_rate",

@@ -25,9 +25,10 @@ pub fn decide(subject: &Subject, evidence: &Evidence, now_ms: u64) -> Verdict {
         } => case.in_consumer_group(committed, waits_for),
         Reader::Share {
             contract,
+            pauses,
             isolation,
             start,
-        } => case.in_share_group(contract, isolation, start),
+        } => case.in_share_group(contract, pauses, isolation, start),
     };
     verdict.events = timeline::events(evidence);
     // The attempts after the last dead letter leave no record.
@@ -92,7 +93,13 @@ impl Case<'_> {
         self.allow_for_unseen_dead_letters(verdict)
     }
 
-    fn in_share_group(&self, contract: Contract, isolation: Isolation, start: Offset) -> Verdict {
+    fn in_share_group(
+        &self,
+        contract: Contract,
+        pauses: bool,
+        isolation: Isolation,
+        start: Offset,
+    ) -> Verdict {
         let inspection = &self.evidence.inspection;
         let transaction = if isolation == Isolation::ReadCommitted {
             self.subject.transaction
@@ -138,7 +145,7 @@ impl Case<'_> {
                 "A worker has acknowledged it. Only failures that led to a dead letter remain recorded.",
             ),
             Stage::Expired => expired(),
-            Stage::Passed => self.passed(contract, start),
+            Stage::Passed => self.passed(contract, pauses, start),
         }
     }
 
@@ -184,7 +191,7 @@ impl Case<'_> {
     }
 
     /// The retry log has no record of the message, so only its dead letters tell how it ended.
-    fn passed(&self, contract: Contract, start: Offset) -> Verdict {
+    fn passed(&self, contract: Contract, pauses: bool, start: Offset) -> Verdict {
         let inspection = &self.evidence.inspection;
         let is_ordered = contract == Contract::PausePartition
             || (contract == Contract::PauseKey && self.subject.key.is_some());
@@ -197,7 +204,7 @@ impl Case<'_> {
                 let detail = "It was dead-lettered. Whether it was redriven is unavailable.";
                 return Verdict::new(State::Unknown, detail);
             }
-            Some(dead_letter) if is_ordered => {
+            Some(dead_letter) if is_ordered && pauses => {
                 let detail = "It was dead-lettered, and a skip or an offset reset ended the pause.";
                 let verdict = Verdict::new(State::Skipped, detail);
                 return offer_redrive(verdict, dead_letter, Remedy::RedriveToShadow(self.offset));

@@ -101,6 +101,8 @@ pub enum Reader {
     Share {
         /// The ordering contract.
         contract: Contract,
+        /// See [`crate::share::RetryPolicy::pauses_after_last_attempt`].
+        pauses: bool,
         /// The records that the group receives.
         isolation: Isolation,
         /// The offset at which the group subscribed.

@@ -39,6 +39,7 @@ fn share(contract: Contract, stage: Stage) -> Story {
         evidence: Evidence {
             reader: Reader::Share {
                 contract,
+                pauses: contract.is_ordered(),
                 isolation: Isolation::ReadCommitted,
                 start: Offset(2),
             },

@@ -4,6 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::field::Field;
 use crate::listing::listing;
 use crate::messages::Message;
 use crate::open::Open;
@@ -321,6 +322,26 @@ pub struct RedrivePreview {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RedriveList {
     pub redrives: Vec<Redrive>,
+}
+
+/// The body of `dead-letters:correct`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct CorrectionRequest<'a> {
+    /// The source topic.
+    pub topic: String,
+    /// A former dead-letter topic of the group, to read instead of the current one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dead_letter_topic: Option<String>,
+    pub dead_letter_partition: u32,
+    pub dead_letter_offset: u64,
+    #[serde(borrow, default, skip_serializing_if = "Field::is_absent")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub payload: Field<'a>,
+    #[serde(borrow, default, skip_serializing_if = "Field::is_absent")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::Base64>))]
+    pub payload_base64: Field<'a>,
 }
 
 /// The body of a request without parameters.

@@ -302,6 +302,15 @@ operations! {
         document: [forwarded().errors(&[404, 409])],
     }
 
+    /// Hand leased messages back without using an attempt.
+    ReturnMessages: POST "/v1/groups/{group}/messages:return" {
+        call: return_messages(group: String),
+        body: Json(share::AckRequest),
+        response: 200 share::SettleResponse,
+        priority: Admin, memory: Entries, quota: Exempt,
+        document: [forwarded().errors(&[404, 409])],
+    }
+
     /// Extend leases.
     Extend: POST "/v1/groups/{group}/messages:extend" {
         call: extend(group: String),
@@ -326,6 +335,16 @@ operations! {
         repeatable_if: share::SkipRequest::has_offset,
         response: 200 share::SkipResponse,
         priority: Admin, memory: Entries, quota: Cpu,
+        document: [forwarded().errors(&[404, 409])],
+    }
+
+    /// Give up the dead letters that match a filter and block a key or a partition.
+    SkipMatchingKeys: POST "/v1/groups/{group}/keys:skip-matching" {
+        call: skip_matching_keys(group: String),
+        body: Json(share::SkipMatchingRequest),
+        repeatable_if: share::SkipMatchingRequest::is_dry_run,
+        response: 200 share::PausedKeyList,
+        priority: Admin, memory: Page, quota: Cpu,
         document: [forwarded().errors(&[404, 409])],
     }
 
@@ -398,6 +417,15 @@ operations! {
         response: 201 dead_letters::Redrive,
         priority: Admin, memory: Entries, quota: Cpu,
         document: [response::<dead_letters::RedrivePreview>(200).forwarded().errors(&[404, 409, 507])],
+    }
+
+    /// Deliver one dead letter again with another payload.
+    CorrectDeadLetter: POST "/v1/groups/{group}/dead-letters:correct" {
+        call: correct_dead_letter(group: String),
+        body: Json(dead_letters::CorrectionRequest<'_>),
+        response: 204 (),
+        priority: Admin, memory: Entries, quota: Cpu,
+        document: [forwarded().errors(&[404, 409])],
     }
 
     /// List recent redrives.

@@ -23,6 +23,7 @@ pub enum ErrorClass {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum Stall {
+    Paused,
     FailedMessage,
     StateLimit,
     DeadLetterRate,
@@ -31,7 +32,7 @@ pub enum Stall {
     Draining,
 }
 
-/// The body of `messages:ack`.
+/// The body of `messages:ack` and `messages:return`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
@@ -208,6 +209,45 @@ pub struct SkipResponse {
 pub struct SkippedMessage {
     pub partition: u32,
     pub offset: u64,
+}
+
+/// The body of `keys:skip-matching`. It selects dead-lettered messages that block a key or a partition, and an absent
+/// filter matches all of them.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct SkipMatchingRequest {
+    /// The topic.
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::TopicName))]
+    pub topic: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partition: Option<u32>,
+    /// The beginning of the key, of at most 256 bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key_prefix: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error_class: Option<ErrorClass>,
+    /// Text within the first 128 bytes of the last error.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error_contains: Option<String>,
+    /// The earliest `since_ms`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from_ms: Option<u64>,
+    /// The exclusive end of `since_ms`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub to_ms: Option<u64>,
+    /// Lists the matching keys without skipping them.
+    #[serde(default)]
+    pub dry_run: bool,
+    /// The `next_page_token` of the previous response.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub page_token: Option<String>,
+}
+
+impl SkipMatchingRequest {
+    pub(crate) const fn is_dry_run(&self) -> bool {
+        self.dry_run
+    }
 }
 
 impl Problem {

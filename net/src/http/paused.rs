@@ -1,13 +1,15 @@
-//! `GET /v1/groups/{group}/paused-keys` and `POST /v1/groups/{group}/keys:skip`.
+//! `GET /v1/groups/{group}/paused-keys`, `POST /v1/groups/{group}/keys:skip` and `keys:skip-matching`.
 
 use base64::Engine as _;
 use corelog_api::share as api;
 pub use corelog_api::share::PausedQuery;
 use corelog_engine::ids::{Offset, PartitionIndex};
-use corelog_engine::share::{PausedKey, SourcePosition};
+use corelog_engine::share::{
+    LISTED_ERROR_BYTES_MAX, LISTED_KEY_BYTES_MAX, PausedKey, SourcePosition,
+};
 
 use super::body::BASE64;
-use super::enums::ToApi;
+use super::enums::{ToApi, ToEngine};
 use super::fetch::validate_offset;
 use super::limits::PAGE_SIZE_DEFAULT;
 use super::publish_plan::decode_field;
@@ -33,9 +35,12 @@ pub(super) fn source_position(position: SourcePosition) -> api::SourcePosition {
     }
 }
 
-/// Returns 200 with the first `size` entries. The entry after them starts the next page.
-pub fn paused_response(entries: &[(PartitionIndex, PausedKey)], size: usize) -> HttpResponse {
-    let paused = entries.iter().take(size).map(|(partition, paused)| {
+/// Returns 200 with the entries, and the token of the page that starts at `next`.
+pub fn paused_response(
+    entries: &[(PartitionIndex, PausedKey)],
+    next: Option<PagePosition>,
+) -> HttpResponse {
+    let paused = entries.iter().map(|(partition, paused)| {
         let key = paused.key.as_ref().map(|key| key.as_slice());
         let message_key = key.map(str::from_utf8).transpose().ok();
         let binary_key = if message_key.is_none() { key } else { None };
@@ -52,10 +57,6 @@ pub fn paused_response(entries: &[(PartitionIndex, PausedKey)], size: usize) -> 
             retry_at_ms: paused.retry_at_ms,
             waits_for: paused.waits_for.map(source_position),
         }
-    });
-    let next = entries.get(size).map(|(partition, paused)| PagePosition {
-        partition: *partition,
-        offset: paused.offset,
     });
     HttpResponse::json(
         200,
@@ -108,4 +109,49 @@ pub fn skip_response(partition: u32, offset: Offset) -> HttpResponse {
         offset: offset.get(),
     }];
     HttpResponse::json(200, &api::SkipResponse { skipped })
+}
+
+/// Returns the page of paused keys that the request examines.
+///
+/// # Errors
+/// 400 for an invalid token, or for a filter that is longer than the listed part of a key or an error.
+pub fn skip_matching_page(body: &api::SkipMatchingRequest) -> Result<PositionPage, Problem> {
+    for (name, filter, bytes_max) in [
+        ("key_prefix", &body.key_prefix, LISTED_KEY_BYTES_MAX),
+        (
+            "error_contains",
+            &body.error_contains,
+            LISTED_ERROR_BYTES_MAX,
+        ),
+    ] {
+        let bytes = filter.as_ref().map_or(0, String::len);
+        if bytes > bytes_max {
+            return Err(Problem::invalid(format!(
+                "{name} must be at most {bytes_max} bytes long, got {bytes}"
+            )));
+        }
+    }
+    PositionPage::parse(body.page_token.as_deref(), None, PAGE_SIZE_DEFAULT)
+}
+
+/// Whether `paused` waits for a dead letter that the request selects, in whichever partition.
+pub fn is_selected(body: &api::SkipMatchingRequest, paused: &PausedKey) -> bool {
+    let has_prefix = |prefix: &String| {
+        paused
+            .key
+            .as_ref()
+            .is_some_and(|key| key.starts_with(prefix.as_bytes()))
+    };
+    let is_dead_letter = paused.retry_at_ms.is_none() && paused.waits_for.is_none();
+    is_dead_letter
+        && body.key_prefix.as_ref().is_none_or(has_prefix)
+        && body
+            .error_class
+            .is_none_or(|class| paused.error_class == class.to_engine())
+        && body
+            .error_contains
+            .as_ref()
+            .is_none_or(|text| paused.error.contains(text))
+        && body.from_ms.is_none_or(|from| from <= paused.since_ms)
+        && body.to_ms.is_none_or(|to| paused.since_ms < to)
 }

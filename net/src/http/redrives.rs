@@ -1,10 +1,12 @@
-//! `/v1/groups/{group}/redrives`.
+//! `/v1/groups/{group}/redrives` and `dead-letters:correct`.
 
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
+use bytes::Bytes;
 use corelog_api::dead_letters as api;
-use corelog_engine::ids::Offset;
+use corelog_engine::ids::{Offset, PartitionIndex};
+use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::share::{
     DeadLetterFilter, REDRIVE_KEY_BYTES_MAX, RedriveId, RedriveProgress, TENANT_REDRIVE_RATE_MAX,
@@ -13,9 +15,12 @@ use corelog_engine::share::{
 use super::body::BASE64;
 use super::dead_letters::Selection;
 use super::enums::ToApi;
+use super::fetch::validate_offset;
+use super::publish_plan::decode_field;
 use super::{HttpResponse, Problem};
+use crate::operations::PagePosition;
 
-pub use crate::operations::dead_letters::{RedriveDescription, RedriveRequest};
+pub use crate::operations::dead_letters::{CorrectionRequest, RedriveDescription, RedriveRequest};
 pub use corelog_api::dead_letters::{EmptyRequest, RedrivePreview, RedriveScope};
 
 const RATE_DEFAULT: u32 = 100;
@@ -44,6 +49,36 @@ pub fn validate_redrive(body: api::RedriveRequest) -> Result<RedriveRequest, Pro
         rate_per_s,
         dry_run: body.dry_run.unwrap_or_default(),
         shadow_group: body.shadow_group,
+    })
+}
+
+/// Validates the body of `dead-letters:correct`.
+///
+/// # Errors
+/// 400 if the payload is missing, malformed or longer than [`INLINE_BYTES_MAX`].
+pub fn validate_correction(body: api::CorrectionRequest<'_>) -> Result<CorrectionRequest, Problem> {
+    let decoded =
+        decode_field(&body.payload, &body.payload_base64, "payload").map_err(Problem::invalid)?;
+    let payload = decoded
+        .as_deref()
+        .ok_or_else(|| Problem::invalid("payload or payload_base64 is required"))?;
+    if payload.len() > INLINE_BYTES_MAX {
+        return Err(Problem::invalid(format!(
+            "the payload has {} bytes, and the limit is {INLINE_BYTES_MAX}; publish a larger one as a new message",
+            payload.len()
+        )));
+    }
+    Ok(CorrectionRequest {
+        selection: Selection {
+            topic: body.topic,
+            dead_letter_topic: body.dead_letter_topic,
+            filter: DeadLetterFilter::default(),
+        },
+        position: PagePosition {
+            partition: PartitionIndex(body.dead_letter_partition),
+            offset: validate_offset(body.dead_letter_offset)?,
+        },
+        payload: Bytes::copy_from_slice(payload),
     })
 }
 

@@ -1,4 +1,4 @@
-//! Share groups: the delivery fields of a leased message, and `messages:ack`, `:nack` and `:extend`.
+//! Share groups: the delivery fields of a leased message, and `messages:ack`, `:nack`, `:return` and `:extend`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -74,6 +74,14 @@ impl SettleRequest {
 /// 400 without receipts.
 pub fn validate_ack(body: api::AckRequest) -> Result<SettleRequest, Problem> {
     SettleRequest::new(&body.receipts, Outcome::Ack)
+}
+
+/// Decodes the receipts of messages that a worker hands back.
+///
+/// # Errors
+/// 400 without receipts.
+pub fn validate_return(body: api::AckRequest) -> Result<SettleRequest, Problem> {
+    SettleRequest::new(&body.receipts, Outcome::Return)
 }
 
 /// Decodes the receipts. A long error text, such as a stack trace, is truncated.

@@ -1,5 +1,6 @@
 //! Dead letters and redrives.
 
+use bytes::Bytes;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::request::MemberFence;
 use corelog_engine::share::{DeadLetter, DeadLetterFilter, Redrive, RedriveProgress, RedriveState};
@@ -78,6 +79,17 @@ pub struct RedriveRequest {
     pub dry_run: bool,
     /// The group that receives them instead of the real one.
     pub shadow_group: Option<String>,
+}
+
+/// A request to redrive one dead letter with another payload.
+#[derive(Debug)]
+pub struct CorrectionRequest {
+    /// The topics, without a filter.
+    pub selection: Selection,
+    /// The position in the dead-letter topic.
+    pub position: PagePosition,
+    /// The new payload.
+    pub payload: Bytes,
 }
 
 /// A redrive with its names and its progress.

@@ -10,13 +10,17 @@ use corelog_client::core::{Message, Nack};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStderr, Command};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::command::spool::Spool;
 use crate::output::Output;
 
 /// The exit status for a permanent failure: `EX_DATAERR` in sysexits.h.
 const STATUS_PERMANENT: i32 = 65;
+/// The exit status that hands the message back: `EX_TEMPFAIL` in sysexits.h.
+const STATUS_RETURN: i32 = 75;
+/// How long such a message is kept first. It is available again at once, so the command would otherwise run in a busy loop.
+const RETURN_DELAY: Duration = Duration::from_secs(1);
 /// This many bytes from the end of standard error become the error text.
 const ERROR_BYTES_MAX: usize = 1_000;
 /// Longer values are omitted from the environment, whose size the kernel limits.
@@ -83,6 +87,13 @@ pub async fn run(
         attempt,
         ..
     } = message;
+    if status.code() == Some(STATUS_RETURN) {
+        output.note(&format!(
+            "{topic}/{partition} offset {offset}: handed back ({status})"
+        ));
+        sleep(RETURN_DELAY).await;
+        return Ok(Err(Nack::unprocessed()));
+    }
     output.note(&format!(
         "{topic}/{partition} offset {offset}: attempt {attempt} failed ({status})"
     ));

@@ -40,8 +40,8 @@ pub struct ShareArguments {
     #[arg(long, requires = "group", conflicts_with = "partition")]
     pub share: bool,
     /// Run this shell command for each message, with the value on standard input and the metadata in
-    /// CORELOG_* variables. Exit status 0 acknowledges the message, 65 dead-letters it, and any other
-    /// status retries it.
+    /// CORELOG_* variables. Exit status 0 acknowledges the message, 65 dead-letters it, 75 hands it back
+    /// without using an attempt, and any other status retries it.
     #[arg(long, value_name = "COMMAND", requires = "share", value_parser = NonEmptyStringValueParser::new())]
     #[arg(conflicts_with_all = ["format", "print_key", "key_delimiter"])]
     exec: Option<String>,

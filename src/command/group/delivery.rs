@@ -1,18 +1,24 @@
-//! `group paused|skip|settings`.
+//! `group pause|resume|paused|skip|skip-matching|settings`.
 
 use clap::Args;
-use corelog_api::groups::ChangeGroupSettingsRequest;
-use corelog_api::share::{PausedKey, PausedQuery, SkipRequest, SkippedMessage};
+use corelog_api::groups::{ChangeGroupSettingsRequest, GroupType};
+use corelog_api::share::{
+    ErrorClass, PausedKey, PausedQuery, SkipMatchingRequest, SkipRequest, SkippedMessage,
+};
 use corelog_api::{Field, Verbatim, operations};
 use corelog_client::admin::{AdminClient, AdminError};
+use serde_json::json;
 
+use super::GroupArguments;
+use super::describe::describe;
+use crate::command::dlq::parse_time;
 use crate::command::http_client::ConnectionArguments;
 use crate::command::topic::changed_settings;
 use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Cell, Severity, Table, bytes_text, cell, error_cell, time_cell};
-use crate::units::{format_time, parse_setting};
+use crate::units::{counted, format_time, one_of, parse_setting};
 
 /// A group and one of its topics.
 #[derive(Args, Debug)]
@@ -46,6 +52,39 @@ pub struct SkipArguments {
     subscription: SubscriptionArguments,
 }
 
+/// Arguments of `skip-matching`.
+#[derive(Args, Debug)]
+#[group(id = "filter", required = true, multiple = true)]
+#[group(args = ["all", "key_prefix", "error_class", "error_contains", "since", "until", "partition"])]
+pub struct SkipMatchingArguments {
+    /// List the matching keys without skipping them.
+    #[arg(long)]
+    dry_run: bool,
+    /// Match every key, unless another filter excludes it.
+    #[arg(long)]
+    all: bool,
+    /// Only keys that start with this text.
+    #[arg(long, value_name = "TEXT")]
+    key_prefix: Option<String>,
+    /// Only this class of the last error.
+    #[arg(long, value_parser = one_of::<ErrorClass>(&["transient", "permanent", "lease_expired"]))]
+    error_class: Option<ErrorClass>,
+    /// Only errors that have this text in their first 128 bytes.
+    #[arg(long, value_name = "TEXT")]
+    error_contains: Option<String>,
+    /// Only keys that are blocked from this time on: an age such as 1h, or a time such as 2026-01-31T12:00:00Z.
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    since: Option<u64>,
+    /// Only keys that were blocked before this time.
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
+    until: Option<u64>,
+    /// Only this partition.
+    #[arg(short, long)]
+    partition: Option<u32>,
+    #[command(flatten)]
+    subscription: SubscriptionArguments,
+}
+
 /// Arguments of `settings`.
 #[derive(Args, Debug)]
 pub struct SettingsArguments {
@@ -67,18 +106,22 @@ pub fn paused(arguments: &SubscriptionArguments, output: &Output) -> Result<(), 
     let query = PausedQuery::of(&arguments.topic);
     let paused = brokers.list(operations::list_paused_keys(&arguments.group, &query))?;
     output.list(&paused, |paused| {
-        let header = [
-            "KEY",
-            "PARTITION",
-            "OFFSET",
-            "ATTEMPTS",
-            "WAITING",
-            "SINCE",
-            "RETRY",
-            "ERROR",
-        ];
-        Table::new(header, paused.iter().map(|entry| paused_row(entry)))
+        paused_table(paused.iter().map(|entry| &**entry))
     })
+}
+
+fn paused_table<'a>(paused: impl Iterator<Item = &'a PausedKey>) -> Table {
+    let header = [
+        "KEY",
+        "PARTITION",
+        "OFFSET",
+        "ATTEMPTS",
+        "WAITING",
+        "SINCE",
+        "RETRY",
+        "ERROR",
+    ];
+    Table::new(header, paused.map(paused_row))
 }
 
 fn paused_row(entry: &PausedKey) -> [Cell; 8] {
@@ -214,6 +257,81 @@ fn skip_failure(error: AdminError) -> Failure {
     Failure::new(format!(
         "{error}; the message may have been skipped, so check `corelog group paused` before you repeat the command, or name the message with --partition and --offset, which also waits for a failover"
     ))
+}
+
+/// Gives up the matching dead letters of paused keys, and lists those keys.
+pub fn skip_matching(arguments: &SkipMatchingArguments, output: &Output) -> Result<(), Failure> {
+    let SubscriptionArguments {
+        group,
+        topic,
+        connection,
+    } = &arguments.subscription;
+    let mut request = SkipMatchingRequest {
+        topic: topic.clone(),
+        partition: arguments.partition,
+        key_prefix: arguments.key_prefix.clone(),
+        error_class: arguments.error_class,
+        error_contains: arguments.error_contains.clone(),
+        from_ms: arguments.since,
+        to_ms: arguments.until,
+        dry_run: arguments.dry_run,
+        page_token: None,
+    };
+    let brokers = connection.discover()?;
+    let mut keys = Vec::new();
+    loop {
+        let page = match brokers.call(&operations::skip_matching_keys(group, &request)) {
+            Err(error) if !request.dry_run && (may_be_applied(&error) || !keys.is_empty()) => {
+                return Err(Failure::new(format!(
+                    "{error}; some messages may have been skipped, so check the remaining ones with --dry-run"
+                )));
+            }
+            result => result?,
+        };
+        keys.extend(page.paused);
+        request.page_token = page.next_page_token;
+        if request.page_token.is_none() {
+            break;
+        }
+    }
+    output.list(&keys, |keys| paused_table(keys.iter()))?;
+    let verb = if request.dry_run {
+        "dry run: would skip"
+    } else {
+        "skipped"
+    };
+    output.note(&format!("{verb} {}", counted(keys.len(), "message")));
+    Ok(())
+}
+
+/// Pauses or resumes a share group.
+pub fn set_paused(
+    arguments: &GroupArguments,
+    is_paused: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    let group = &arguments.group;
+    let brokers = arguments.connection.discover()?;
+    // The setting is accepted for any name, so a misspelled one would appear to be paused.
+    if is_paused && describe(&brokers, group)?.group_type != GroupType::Share {
+        return Err(Failure::new(format!(
+            "group {} is not a share group; to pause it, stop its consumers",
+            escape(group)
+        )));
+    }
+    let settings = [(
+        "corelog.paused".to_owned(),
+        is_paused.then(|| "true".to_owned()),
+    )]
+    .into();
+    brokers.call(&operations::change_group_settings(
+        group,
+        &ChangeGroupSettingsRequest { settings },
+    ))?;
+    let status = if is_paused { "paused" } else { "resumed" };
+    output.result(&json!({ "group": group, "status": status }), |_| {
+        format!("{status} group {}", escape(group))
+    })
 }
 
 /// Applies any changes, then prints the settings that the group overrides.

@@ -30,7 +30,10 @@ pub(super) fn run(arguments: &GroupArguments, output: &Output) -> Result<(), Fai
     output.result(&group, |group| format_description(group))
 }
 
-fn describe(brokers: &AdminClient, group: &str) -> Result<Verbatim<Group<'static>>, Failure> {
+pub(super) fn describe(
+    brokers: &AdminClient,
+    group: &str,
+) -> Result<Verbatim<Group<'static>>, Failure> {
     match brokers.call(&operations::describe_group(group).verbatim()) {
         Err(AdminError::Rejected(problem)) if problem.kind == "group_id_not_found" => {
             Err(Failure::new(format!(

@@ -42,7 +42,7 @@ impl History {
             let is_blocked = preceding.any(|DeadLetter { message, .. }| {
                 self.policy.sequence(&message.content.key) == sequence
             });
-            if sequence.is_none() || !is_blocked {
+            if sequence.is_none() || self.policy.continues || !is_blocked {
                 return Err(self.unfinished(invariant, offset));
             }
         }
@@ -56,6 +56,9 @@ impl History {
     /// The first violation.
     pub fn check_complete(&self) -> CheckResult {
         self.check_safety()?;
+        if self.policy.continues {
+            self.check_predecessors()?;
+        }
         if let Some(offset) = self.unfinished_offsets().next() {
             return Err(self.unfinished(COMPLETION, offset));
         }
@@ -116,6 +119,7 @@ impl History {
         let complete = self.redrives.iter().filter(|redrive| redrive.is_complete);
         let selected = complete
             .flat_map(|redrive| &redrive.scope)
+            .filter(|(offset, _)| !self.has_moved_on(*offset))
             .map(|(offset, count)| (*offset, count + 1));
         let delivered = self
             .deliveries
@@ -140,6 +144,15 @@ impl History {
         Ok(())
     }
 
+    /// Whether the key of a dead letter has continued in another partition, which rules out a redrive.
+    fn has_moved_on(&self, offset: u64) -> bool {
+        let message = self.messages.get(&offset);
+        let key = message.and_then(|message| message.content.key.as_ref());
+        self.policy.continues
+            && !self.policy.is_shadow
+            && key.is_some_and(|key| self.moved_keys.contains(key))
+    }
+
     fn check_lag(&self) -> CheckResult {
         if self.policy.is_shadow {
             return Ok(());
@@ -149,16 +162,7 @@ impl History {
             .messages
             .range(self.start_offset..)
             .map(|(&offset, message)| {
-                let original = self
-                    .deliveries_of(offset)
-                    .filter(|delivery| delivery.message.redrives == 0);
-                let original = original
-                    .filter(|delivery| reset_us.is_none_or(|at_us| delivery.span.end_us < at_us));
-                let last_us = original
-                    .map(|delivery| self.release_us(delivery))
-                    .max()
-                    .unwrap_or(0);
-                let failed_us = self.dead_letters_of(offset).next().map(|_| last_us);
+                let failed_us = self.dead_lettered_us(offset);
                 let ends = [self.finished_us(offset, 0), failed_us, reset_us];
                 (
                     offset,

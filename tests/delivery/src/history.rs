@@ -40,6 +40,8 @@ pub enum Order {
 pub struct Policy {
     /// The order that the contract promises.
     pub order: Order,
+    /// Whether `corelog.after_last_attempt` is `continue`.
+    pub continues: bool,
     /// Whether deliveries carry a version.
     pub has_versions: bool,
     /// Whether the contract is `corelog.order=none` for a part of the history, during which they carry none.
@@ -277,6 +279,8 @@ pub struct History {
     pub gaps: BTreeSet<u64>,
     /// The offsets of the messages that delete their key, except for aborted ones.
     pub tombstones: BTreeSet<u64>,
+    /// The keys that a cutover has moved to another partition.
+    pub moved_keys: BTreeSet<String>,
     /// The deliveries. Those in lost responses may be missing.
     pub deliveries: Vec<Delivery>,
     /// The dead letters.

@@ -171,6 +171,31 @@ impl History {
             .min()
     }
 
+    /// When a message can first have been dead-lettered, if it was.
+    pub(super) fn dead_lettered_us(&self, offset: u64) -> Option<u64> {
+        self.dead_letters_of(offset).next()?;
+        let reset_us = self.resets.iter().map(|reset| reset.span.start_us).min();
+        let original = self.deliveries_of(offset).filter(|delivery| {
+            delivery.message.redrives == 0
+                && reset_us.is_none_or(|at_us| delivery.span.end_us < at_us)
+        });
+        Some(
+            original
+                .map(|delivery| self.release_us(delivery))
+                .max()
+                .unwrap_or(0),
+        )
+    }
+
+    /// When a message can first have let its successors proceed, or `u64::MAX` if it has not.
+    pub(super) fn passed_us(&self, offset: u64) -> u64 {
+        let failed_us = self
+            .dead_lettered_us(offset)
+            .filter(|_| self.policy.continues);
+        let ends = [self.finished_us(offset, 0), failed_us];
+        ends.into_iter().flatten().fold(u64::MAX, u64::min)
+    }
+
     /// The number of attempts before the latest redrive of a message.
     pub(super) fn attempts_before_redrive(&self, message: &Received) -> u32 {
         let mut letters = self.dead_letters_of(message.offset);

@@ -30,7 +30,10 @@ impl History {
             }
             self.check_delivery(delivery)?;
         }
-        self.check_predecessors()?;
+        // A key can continue before its dead letter is visible, so only a complete history shows that it was allowed to.
+        if !self.policy.continues {
+            self.check_predecessors()?;
+        }
         self.dead_letters
             .iter()
             .try_for_each(|letter| self.check_dead_letter(letter))
@@ -173,7 +176,12 @@ impl History {
             return Ok(());
         }
         if old.offset != new.offset {
-            return ensure(old.offset < new.offset, KEY_ORDER, details);
+            let is_late_redrive = self.policy.continues && new.redrives > 0;
+            return ensure(
+                old.offset < new.offset || is_late_redrive,
+                KEY_ORDER,
+                details,
+            );
         }
         // A redrive can restore a dead letter from before the reset.
         if self.may_restart(old.offset) && old.redrives + new.redrives > 0 {
@@ -233,7 +241,7 @@ impl History {
     }
 
     /// Checks key order against the source, which includes messages that were never delivered.
-    fn check_predecessors(&self) -> CheckResult {
+    pub(super) fn check_predecessors(&self) -> CheckResult {
         if self.policy.is_shadow {
             return Ok(());
         }
@@ -249,7 +257,7 @@ impl History {
                     format!("{delivery:?} overtakes offset {}", latest.1)
                 })?;
             }
-            *latest = (self.finished_us(offset, 0).unwrap_or(u64::MAX), offset).max(*latest);
+            *latest = (self.passed_us(offset), offset).max(*latest);
         }
         Ok(())
     }
@@ -273,10 +281,19 @@ impl History {
             if let Some(first) =
                 deliveries.find(|delivery| key.is_some() && delivery.message.content.key == *key)
             {
-                let finished_us = earlier.finished_us(offset, 0).unwrap_or(u64::MAX);
-                ensure(finished_us <= first.span.end_us, KEY_ORDER, || {
-                    format!("{first:?} overtakes offset {offset} of an earlier partition")
-                })?;
+                ensure(
+                    earlier.passed_us(offset) <= first.span.end_us,
+                    KEY_ORDER,
+                    || format!("{first:?} overtakes offset {offset} of an earlier partition"),
+                )?;
+                for old in earlier
+                    .deliveries_of(offset)
+                    .filter(|_| earlier.resets.is_empty())
+                {
+                    ensure(earlier.release_us(old) <= first.span.end_us, LEASES, || {
+                        format!("{first:?} does not follow {old:?} of an earlier partition")
+                    })?;
+                }
                 has_moved_key = true;
             }
         }

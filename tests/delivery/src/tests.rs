@@ -165,3 +165,23 @@ fn each_invariant_has_a_violating_history() {
         history.statuses[0].oldest_timestamp_ms = Some(1)
     });
 }
+
+#[test]
+fn key_may_continue_only_after_its_dead_letter() {
+    // Offset 1 is delivered at this second. Offset 0 is dead-lettered at 22 and leased again from 30 to 32.
+    let deliver_at = |second, continues| {
+        move |history: &mut History| {
+            history.policy.continues = continues;
+            history.deliveries[3].span = at(second);
+            history.deliveries[3].settlements[0].span = at(second + 1);
+        }
+    };
+    expect(None, deliver_at(25, true));
+    expect(Some(KEY_ORDER), deliver_at(25, false));
+    expect(Some(KEY_ORDER), deliver_at(16, true));
+    expect(Some(LEASES), deliver_at(31, true));
+    expect(Some(KEY_ORDER), |history| {
+        deliver_at(25, true)(history);
+        history.dead_letters.clear();
+    });
+}

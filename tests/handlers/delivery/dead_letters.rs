@@ -286,3 +286,95 @@ fn kafka_client_cannot_delete_a_group_with_a_lease_on_any_broker() {
         fixture.ack("g", &leased);
     }
 }
+
+#[test]
+fn ordered_key_can_continue_after_its_dead_letter() {
+    let fixture = Fixture::standalone();
+    let settings = json!({ "corelog.order": "key", "corelog.after_last_attempt": "continue" });
+    fixture.create_topic("g", 1, settings);
+    let group = Group::open(&fixture, "g");
+    fixture.publish("g", &[("k", "poison"), ("k", "next")]);
+    fixture.nack("g", &group.lease(1), "permanent", "invalid");
+    let next = group.lease(1);
+    assert_eq!(payloads(&next), ["next"]);
+    assert_eq!(group.preview(json!({})), [1, 0, 1]);
+    assert_eq!(group.redrive(json!({})), [1, 0, 0]);
+    group.assert_idle();
+    fixture.ack("g", &next);
+    assert_eq!(payloads(&group.lease(1)), ["poison"]);
+}
+
+#[test]
+fn corrected_dead_letter_keeps_its_identity_and_resumes_its_key() {
+    let fixture = Fixture::zones();
+    let group = Group::create(&fixture, "g", 1, "key");
+    fixture.publish("g", &[("k", "1,000"), ("k", "next")]);
+    let first = group.lease(1);
+    fixture.nack("g", &first, "permanent", "invalid");
+    group.wait_listed(1);
+    let path = group.path("dead-letters:correct");
+    let correction = |partition: u32, offset: u64| json!({ "topic": "g", "dead_letter_partition": partition, "dead_letter_offset": offset, "payload": "1000" });
+    for (partition, offset) in [(0, 1), (9, 0)] {
+        assert_eq!(
+            fixture.error(&path, correction(partition, offset)),
+            "invalid_request"
+        );
+    }
+    fixture.post(&path, correction(0, 0));
+    let again = group.lease(1);
+    assert_eq!(payloads(&again), ["1000"]);
+    for field in ["message_id", "message_key", "offset", "first_seen_ms"] {
+        assert_eq!(again[0][field], first[0][field], "{field}");
+    }
+    fixture.ack("g", &again);
+    assert_eq!(fixture.error(&path, correction(0, 0)), "invalid_request");
+    assert_eq!(group.redrive(json!({})), [0, 1, 0]);
+    assert_eq!(payloads(&group.lease(1)), ["next"]);
+}
+
+#[test]
+fn filter_skips_the_matching_dead_letters_in_pages() {
+    let fixture = Fixture::standalone();
+    let group = Group::create(&fixture, "g", 2, "key");
+    for first in [0, 550] {
+        group.fail(first..first + 550);
+    }
+    // The listing truncates this key, and the other one only waits for a retry.
+    let long_key = "long".repeat(100);
+    fixture.publish("g", &[(&long_key, "poison"), (&long_key, "next")]);
+    fixture.nack("g", &group.lease(1), "permanent", "unknown account 7");
+    fixture.publish("g", &[("retried", "later")]);
+    fixture.settle(
+        "g",
+        "nack",
+        &group.lease(1),
+        json!({ "delay_ms": 3_600_000 }),
+    );
+    group.wait_listed(1_101);
+    let count = |mut body: Value| {
+        body["topic"] = json!("g");
+        let mut count = 0;
+        loop {
+            let mut page = fixture.post(&group.path("keys:skip-matching"), body.clone());
+            count += page["paused"].as_array().unwrap().len();
+            body["page_token"] = page["next_page_token"].take();
+            if body["page_token"].is_null() {
+                return count;
+            }
+        }
+    };
+    let preview = |name: &str, value: Value| count(json!({ "dry_run": true, name: value }));
+    assert_eq!(preview("error_class", json!("transient")), 0);
+    assert_eq!(preview("key_prefix", json!("109")), 11);
+    assert_eq!(preview("to_ms", json!(1)), 0);
+    assert_eq!(preview("from_ms", json!(1)), 1_101);
+    assert_eq!(
+        preview("partition", json!(0)) + preview("partition", json!(1)),
+        1_101
+    );
+    group.assert_idle();
+
+    assert_eq!(count(json!({ "error_contains": "account" })), 1);
+    assert_eq!(payloads(&group.lease(1)), ["next"]);
+    assert_eq!([count(json!({})), count(json!({}))], [1_100, 0]);
+}

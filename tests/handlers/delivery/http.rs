@@ -452,3 +452,27 @@ fn kafka_producers_can_delay_messages_within_the_limit() {
             .ends_with("-0-1")
     );
 }
+
+#[test]
+fn paused_group_takes_messages_back_and_resumes_with_their_attempts() {
+    let fixture = Fixture::zones();
+    let queue = Queue::create(&fixture, "jobs", 1, "key");
+    let set_paused = |value: Value| {
+        let body = json!({ "settings": { "corelog.paused": value } });
+        fixture.call("PATCH", &queue.path("settings"), &body);
+    };
+    fixture.publish("jobs", &[("k", "first"), ("k", "second")]);
+    let held = queue.expect(&["first"]);
+    set_paused(json!("true"));
+    wait::for_state(
+        || queue.describe(),
+        |group| group["partitions"][0]["share"]["stall"] == "paused",
+    );
+    for status in ["applied", "duplicate"] {
+        let response = fixture.settle("jobs", "return", &held, json!({}));
+        assert_eq!(response["results"][0]["status"], status);
+    }
+    queue.expect_nothing();
+    set_paused(Value::Null);
+    assert_eq!(queue.expect(&["first"])[0]["attempt"], 1);
+}

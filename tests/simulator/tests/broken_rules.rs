@@ -222,6 +222,7 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::NarrowedBeforeAppend => (cutovers::ONE_PARTITION, Cutovers),
         Rule::DeadLetterPlaced => (cutovers::ONE_PARTITION, Delivery),
         Rule::SourcesCommitted => (cutovers::DRAINING, GrownGroups),
+        Rule::MovedKeyNotRedriven => (delivery::LEASES, Cutovers),
         Rule::VersionedCutover => (delivery::VERSIONS, Cutovers),
         Rule::MajorityTime => (clocks::TRUE_AGE, Replicated),
         Rule::HeldKeyBlocked => (delivery::KEY_ORDER, Cutovers),

@@ -421,3 +421,25 @@ fn skip_by_key_waits_for_a_failover() {
         "skipped t/0 offset 0",
     );
 }
+
+#[test]
+fn operator_pauses_a_group_corrects_a_message_and_skips_by_filter() {
+    let fixture = Fixture::standalone();
+    fail_two_keys(&fixture);
+    assert_prints(&fixture, "group pause misspelled", 1, "does not exist");
+    assert_prints(&fixture, "group skip-matching g -t t", 2, "--all");
+    let output = run(
+        &fixture,
+        r#"
+        corelog group pause g
+        corelog group skip-matching g -t t --all --dry-run 2>&1 | grep -o 'would skip.*'
+        corelog group skip-matching g -t t --error-class permanent 2>&1 | grep -o 'skipped.*'
+        printf fixed | corelog dlq correct g -t t -k a --payload-file - >&2
+        corelog consume t -g g --share --exit-at-end
+        corelog group resume g
+        corelog consume t -g g --share -n 1 --exec 'exit 75'
+        corelog consume t -g g --share -n 3 --exec 'echo "$CORELOG_KEY $CORELOG_ATTEMPT $(cat)"' | sort"#,
+    );
+    let expected = "paused group g\nwould skip 2 messages\nskipped 1 message\nresumed group g\na 1 0\na 3 fixed\nb 1 0\n";
+    assert_eq!(output, expected);
+}

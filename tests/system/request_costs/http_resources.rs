@@ -57,11 +57,7 @@ impl Resources {
         // The first transactional id creates the coordinators' topic.
         resources.post("/v1/transactions/first", &Value::Null);
         resources.fail_one_message(topic);
-        let path = resources.share_path(&format!("dead-letters?topic={topic}"));
-        wait::until("the dead letter is stored", || {
-            let listed = resources.send("GET", &path, &Value::Null);
-            listed.is_some_and(|listed| listed["dead_letters"][0].is_object())
-        });
+        resources.await_dead_letter(topic);
         resources
     }
 
@@ -71,7 +67,14 @@ impl Resources {
         if let Some(values) = self.prepared.borrow().get(field) {
             return Some(values[index % values.len()].clone());
         }
-        let shared = ["ack", "extend", "keys", "dead-letters", "redrives"];
+        let shared = [
+            "ack",
+            "return",
+            "extend",
+            "keys",
+            "dead-letters",
+            "redrives",
+        ];
         let is_share_route = shared.iter().any(|word| route.path.contains(word));
         Some(match field {
             "topic" => self.topic.clone(),
@@ -104,17 +107,23 @@ impl Resources {
                 self.set("group", &json!(self.share_group));
                 self.prepare_topic('q', &json!({}));
             }
-            ("ack" | "nack" | "extend", "receipts") => {
+            ("ack" | "nack" | "return_messages" | "extend", "receipts") => {
                 self.prepare_receipts(if is_long() { RECEIPTS_MAX } else { 1_000 });
             }
-            ("ack" | "nack" | "extend", _) => self.prepare_receipts(1),
+            ("ack" | "nack" | "return_messages" | "extend", _) => self.prepare_receipts(1),
             ("list_paused_keys", _) => {
                 let topic = self.prepare_topic('p', &json!({ "corelog.order": "key" }));
                 let message = json!({ "payload": "x", "message_key": "\u{1}".repeat(1_000) });
                 self.publish(&topic, &message, 1);
                 self.fail_one_message(&topic);
             }
-            ("skip_key", _) => self.set("topic", &json!(topic_name('p'))),
+            ("skip_key" | "skip_matching_keys", _) => self.set("topic", &json!(topic_name('p'))),
+            ("correct_dead_letter", "payload") => {
+                let topic = self.prepare_topic('c', &json!({}));
+                self.publish(&topic, &json!({ "payload": "x" }), 1);
+                self.fail_one_message(&topic);
+                self.await_dead_letter(&topic);
+            }
             ("change_topic", "move_slots") => {
                 self.prepare_topic('r', &json!({ "corelog.partitioner": "routed" }));
             }
@@ -229,6 +238,14 @@ impl Resources {
     fn fail_one_message(&self, topic: &str) {
         let nack = json!({ "receipts": self.lease(topic, 1), "error_class": "permanent" });
         self.post(&self.share_path("messages:nack"), &nack);
+    }
+
+    fn await_dead_letter(&self, topic: &str) {
+        let path = self.share_path(&format!("dead-letters?topic={topic}"));
+        wait::until("the dead letter is stored", || {
+            let listed = self.send("GET", &path, &Value::Null);
+            listed.is_some_and(|listed| listed["dead_letters"][0].is_object())
+        });
     }
 
     fn share_path(&self, suffix: &str) -> String {

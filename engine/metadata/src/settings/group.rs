@@ -39,6 +39,8 @@ settings! {
         "If set, overrides the topic's maximum total duration of a lease.";
     OutageMaxMs, "corelog.outage.max.ms", Setting::OutageMaxMs.domain(),
         "If set, overrides how long the group backs off while nearly all messages fail.";
+    Paused, "corelog.paused", Domain::Flag,
+        "If true, a share group leases no messages. Its workers can still settle those that they hold.";
     RetryBackoffMaxMs, "corelog.retry.backoff.max.ms", Setting::RetryBackoffMaxMs.domain(),
         "If set, overrides the topic's longest backoff.";
     RetryBackoffMs, "corelog.retry.backoff.ms", Setting::RetryBackoffMs.domain(),

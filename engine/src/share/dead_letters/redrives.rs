@@ -116,8 +116,9 @@ pub struct RedrivesState {
 /// The logged progress of a redrive.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct RedriveEntry {
+    /// `None` for a [`crate::share::Correction`].
     #[n(0)]
-    cursor: Cursor,
+    cursor: Option<Cursor>,
     /// The failure to mark as redriven.
     #[n(1)]
     redriven: Option<u64>,
@@ -198,9 +199,11 @@ impl Redrives {
 
     /// Replays an entry.
     pub fn apply(&mut self, entry: &RedriveEntry) {
-        self.state
-            .cursors
-            .insert(entry.cursor.progress.id, entry.cursor.clone());
+        if let Some(cursor) = &entry.cursor {
+            self.state
+                .cursors
+                .insert(cursor.progress.id, cursor.clone());
+        }
         if let Some(floor) = entry.floor {
             self.state.redriven.fill_below(floor);
         }
@@ -264,7 +267,7 @@ impl Redrives {
             }
             if read_end.is_some() || cursor.progress.is_complete {
                 entries.push(RedriveEntry {
-                    cursor: cursor.clone(),
+                    cursor: Some(cursor.clone()),
                     redriven: None,
                     floor: self.floor,
                 });
@@ -489,8 +492,24 @@ impl Redrives {
         let is_marked =
             is_admitted && redrive.origin == self.log.topic && holds(Rule::RedriveMarked);
         let entry = RedriveEntry {
-            cursor,
+            cursor: Some(cursor),
             redriven: is_marked.then_some(dead_letter.sequence),
+            floor: self.floor,
+        };
+        self.apply(&entry);
+        Some(entry)
+    }
+
+    /// Marks a failure that no redrive has read, unless it is marked or there is no room. The entry must be in the same
+    /// append as the message.
+    pub fn mark(&mut self, sequence: u64) -> Option<RedriveEntry> {
+        let redriven = &self.state.redriven;
+        if redriven.contains(sequence) || !redriven.has_capacity_for(sequence) {
+            return None;
+        }
+        let entry = RedriveEntry {
+            cursor: None,
+            redriven: Some(sequence),
             floor: self.floor,
         };
         self.apply(&entry);

@@ -9,10 +9,12 @@ use super::draining::Draining;
 use super::entry::{Entry, KeyHash, Reason};
 use super::state::State;
 use crate::ids::Offset;
+use crate::limits::COPY_BYTES_MAX;
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::{
-    PausedKey, RedriveCandidate, Redrives, ShareContext, ShareStatus, SubscriptionKind,
+    Correction, Message, PausedKey, RedriveCandidate, Redrives, ShareContext, ShareStatus,
+    SubscriptionKind,
 };
 
 const LISTED_KEYS_MAX: u32 = 10_000;
@@ -160,11 +162,36 @@ pub(super) fn skip(
     if state.window.outstanding(hash).is_some() {
         return Err(Rejection::MessageLeased);
     }
+    give_up(offset, hash, state, cx);
+    Ok(Offset(offset))
+}
+
+/// Skips the messages at `offsets` on which a key or the partition is paused, and returns their offsets.
+pub(super) fn skip_paused(
+    mut offsets: Vec<Offset>,
+    state: &mut State,
+    cx: &mut ShareContext,
+) -> Vec<Offset> {
+    offsets.truncate(LISTED_KEYS_MAX as usize);
+    offsets.retain(|&Offset(offset)| {
+        let paused = state
+            .parked
+            .get(offset)
+            .filter(|_| is_paused(offset, state));
+        if let Some(paused) = paused {
+            give_up(offset, paused.key, state, cx);
+            state.end_transition(cx);
+        }
+        paused.is_some()
+    });
+    offsets
+}
+
+fn give_up(offset: u64, hash: KeyHash, state: &mut State, cx: &ShareContext) {
     let totals = &mut state.progress.totals;
     totals.count_skipped(1);
     totals.skip_end = totals.skip_end.max(Offset(offset + 1));
     delays::unpark(offset, hash, state, cx);
-    Ok(Offset(offset))
 }
 
 /// Counts the unfinished messages below `offset` as skipped. The offsets within a backlog are unknown,
@@ -188,34 +215,97 @@ fn is_paused(offset: u64, state: &State) -> bool {
 }
 
 /// Whether the message is finished, and a redrive may deliver it again.
-fn may_add(offset: u64, key: KeyHash, state: &State, cx: &ShareContext) -> bool {
-    let is_finished = state.parked.get(offset).is_none() && state.window.find(offset).is_none();
-    is_finished
-        && match cx.subscription.kind {
-            // After a skip or a reset, successors of an ordered message may have been delivered.
-            SubscriptionKind::Share => !key.is_ordered() && offset < state.progress.frontier,
-            SubscriptionKind::Shadow => true,
-            SubscriptionKind::Consumer => false,
+fn may_add(
+    offset: u64,
+    key: Option<&[u8]>,
+    draining: &Draining,
+    state: &State,
+    cx: &ShareContext,
+) -> bool {
+    if state.parked.get(offset).is_some() || state.window.find(offset).is_some() {
+        return false;
+    }
+    let hash = key_hash(key, cx);
+    match cx.subscription.kind {
+        // A reset delivers the message again.
+        SubscriptionKind::Share if offset >= state.progress.frontier => false,
+        SubscriptionKind::Share if !hash.is_ordered() => true,
+        // After a skip or a reset, successors of the message may have been delivered.
+        SubscriptionKind::Share if cx.policy.pauses_after_last_attempt => false,
+        SubscriptionKind::Share => {
+            // After a reset, the message may wait behind its key again.
+            let is_waiting = state
+                .backlogs
+                .get(hash)
+                .is_some_and(|backlog| backlog.cursor <= offset);
+            // The new partition of the key would lease its messages at the same time.
+            let has_moved =
+                key.is_some() && draining.has_moved(key, cx) && holds(Rule::MovedKeyNotRedriven);
+            !is_waiting && !has_moved
         }
+        SubscriptionKind::Shadow => true,
+        SubscriptionKind::Consumer => false,
+    }
 }
 
 /// Applies the rules of [`redrive`] without changing anything.
 pub(super) fn find_redrivable(
     candidates: &[RedriveCandidate],
+    draining: &Draining,
     state: &State,
     cx: &ShareContext,
 ) -> Vec<bool> {
-    let is_redrivable = |candidate: &RedriveCandidate| {
-        // The rules do not depend on the bytes of the key.
-        let key = key_hash(candidate.has_key.then_some(b"".as_slice()), cx);
-        is_paused(candidate.offset.0, state) || may_add(candidate.offset.0, key, state, cx)
+    let is_redrivable = |RedriveCandidate { offset, key }: &RedriveCandidate| {
+        is_paused(offset.0, state) || may_add(offset.0, key.as_deref(), draining, state, cx)
     };
     candidates.iter().map(is_redrivable).collect()
+}
+
+/// Parks one corrected dead letter, and returns whether the rules of [`redrive`] allow that.
+///
+/// # Errors
+/// [`Rejection::Overloaded`] while the retry log has no room, and [`Rejection::InvalidRequest`] if it cannot store the message.
+pub(super) fn redrive_corrected(
+    Correction {
+        sequence,
+        mut message,
+    }: Correction,
+    redrives: &mut Redrives,
+    draining: &Draining,
+    state: &mut State,
+    cx: &ShareContext,
+) -> Result<bool, Rejection> {
+    let offset = message.offset.0;
+    if message.bytes() > COPY_BYTES_MAX || cx.subscription.kind != SubscriptionKind::Share {
+        return Err(Rejection::InvalidRequest);
+    }
+    let is_added = may_add(offset, message.key.as_deref(), draining, state, cx);
+    if !is_added && !is_paused(offset, state) {
+        return Ok(false);
+    }
+    if cx.is_congested || (is_added && state.is_full(cx)) || !state.admits_copy(message.bytes(), cx)
+    {
+        return Err(Rejection::Overloaded);
+    }
+    let Some(entry) = redrives.mark(sequence) else {
+        return Ok(false);
+    };
+    state.write(Entry::Redrive(entry));
+    message.history.record_redrive(cx.now.wall.0);
+    park_redriven(*message, state, cx);
+    Ok(true)
+}
+
+fn park_redriven(message: Message, state: &mut State, cx: &ShareContext) {
+    let key = key_hash(message.key.as_deref(), cx);
+    state.progress.totals.redriven += 1;
+    state.write(Entry::Parked(key, Reason::Redriven, cx.now.wall.0, message));
 }
 
 /// Parks the due messages of running redrives.
 pub(super) fn redrive(
     redrives: &mut Redrives,
+    draining: &Draining,
     state: &mut State,
     budget: &mut Budget,
     cx: &mut ShareContext,
@@ -226,9 +316,8 @@ pub(super) fn redrive(
         && let Some(message) = redrives.peek(cx)
     {
         let offset = message.offset.0;
-        let key = key_hash(message.key.as_deref(), cx);
         let resumes_key = is_paused(offset, state);
-        let is_added = may_add(offset, key, state, cx);
+        let is_added = may_add(offset, message.key.as_deref(), draining, state, cx);
         // A state that is full of paused keys still takes one message at a time, because later
         // messages of the redrive may resume those keys.
         let in_progress = state.parked.count(Reason::Redriven) + state.parked.count(Reason::Retry);
@@ -243,8 +332,7 @@ pub(super) fn redrive(
             state.write(Entry::Redrive(entry));
         }
         if resumes_key || is_added {
-            state.progress.totals.redriven += 1;
-            state.write(Entry::Parked(key, Reason::Redriven, cx.now.wall.0, message));
+            park_redriven(message, state, cx);
         }
         state.end_transition(cx);
     }

@@ -12,6 +12,7 @@
 //! 1. With `Progress::checks_keys`, an ordered message passes the frontier only if its key is held, or a round has found the
 //!    key finished in every source. Without it, nothing is leased until all sources are drained. It is set once no key is unchecked.
 //! 2. Findings come only from complete rounds. Old findings are safe, because only a reset makes a finished key unfinished.
+//!    A redrive does not, because a source answers only once it knows of the cutover, and then redrives no moved key that is finished.
 //! 3. Held keys are durable. Findings are not, so a new leader admits no ordered message before its first round.
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -263,9 +264,10 @@ impl Draining {
                 below: source.offset,
                 keys: round.findings.asked.iter().map(|key| key.0).collect(),
                 listed_max: cx.settings.handover_keys_max.saturating_sub(listed),
+                added: self.log.partition,
             })
         } else {
-            ShareAction::IsDrained(source.offset)
+            ShareAction::IsDrained(source.offset, self.log.partition)
         };
         let target = PartitionId {
             partition: source.partition,
@@ -493,6 +495,12 @@ fn update_held_key(key: KeyHash, findings: &Findings, state: &mut State) {
     }
 }
 
+/// Whether this broker's metadata has the cutover that added a partition (invariant 2).
+pub(super) fn is_known(added: PartitionIndex, cx: &ShareContext) -> bool {
+    let source = cx.image.topic(cx.subscription.source);
+    source.is_some_and(|topic| topic.partition(added).is_some())
+}
+
 /// Answers the query of an added partition. Returns `None` while messages below the cutover offset are unread, because
 /// they may have any key.
 pub(super) fn find_unfinished(
@@ -507,7 +515,7 @@ pub(super) fn find_unfinished(
         ..
     } = state;
     let below = query.below.0;
-    if state.progress.frontier < below {
+    if state.progress.frontier < below || !is_known(query.added, cx) {
         return None;
     }
     let in_window = successors(window.next(0), |(first, _)| window.next(first + 1))

@@ -10,6 +10,7 @@ use minicbor::bytes::ByteVec;
 use super::Budget;
 use super::admission::keyed_hash;
 use super::copies::Copies;
+use super::delays::unpark;
 use super::entry::{Entry, FailedDelivery, KeyHash, Reason};
 use super::rescan::Rescan;
 use super::settlement::prefix;
@@ -21,11 +22,10 @@ use crate::limits::COPY_BYTES_MAX;
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::message::{History, Message};
-use crate::share::{ConsumerFailure, ErrorClass, PausedKey, Settled, ShareContext};
-
-/// The lengths to which the list of paused keys truncates keys and error texts.
-const LISTED_KEY_BYTES_MAX: usize = 256;
-const LISTED_ERROR_BYTES_MAX: usize = 128;
+use crate::share::{
+    ConsumerFailure, ErrorClass, LISTED_ERROR_BYTES_MAX, LISTED_KEY_BYTES_MAX, PausedKey, Settled,
+    ShareContext,
+};
 
 /// The number of expiries after which a suspect of the largest response is isolated.
 const ISOLATION_EXPIRIES_MAX: u8 = 7;
@@ -156,12 +156,16 @@ fn park(
         }
         return;
     }
-    // Later messages of an ordered key must not overtake the dead letter, so they wait for a redrive or a skip.
-    state.write(if key.is_ordered() {
-        Entry::Paused(key, offset, message.timestamp_ms.max(0) as u64)
+    if key.is_ordered() && cx.policy.pauses_after_last_attempt {
+        // Later messages of the key must not overtake the dead letter, so they wait for a redrive or a skip.
+        state.write(Entry::Paused(
+            key,
+            offset,
+            message.timestamp_ms.max(0) as u64,
+        ));
     } else {
-        Entry::Unparked(offset)
-    });
+        unpark(offset, key, state, cx);
+    }
     dead_letter(message, state, cx);
 }
 

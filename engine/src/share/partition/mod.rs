@@ -244,7 +244,7 @@ impl SharePartition {
         cx: &mut ShareContext,
     ) -> Availability {
         self.demand_until = cx.now.monotonic.plus_ms(cx.settings.idle_ms);
-        if self.exceeds_dead_letter_rate(cx) {
+        if self.is_suspended(cx) {
             return Availability::Empty;
         }
         self.draining.prepare(&mut self.state, cx);
@@ -293,7 +293,7 @@ impl SharePartition {
         self.demand_until = cx.now.monotonic.plus_ms(cx.settings.idle_ms);
         self.lease_messages = request.messages_max;
         self.draining.prepare(&mut self.state, cx);
-        if self.exceeds_dead_letter_rate(cx) || !self.draining.allows_leases(&self.state) {
+        if self.is_suspended(cx) || !self.draining.allows_leases(&self.state) {
             return None;
         }
         self.fill_window(cx);
@@ -435,8 +435,9 @@ impl SharePartition {
                 let may_hold = |(from, to): &(Offset, Offset)| self.may_hold(from.0..to.0);
                 ShareResponse::FindHeld(ranges.iter().map(may_hold).collect())
             }
-            ShareAction::IsDrained(offset) => {
-                let is_finished = admin::status(state).start_offset >= offset;
+            ShareAction::IsDrained(offset, added) => {
+                let is_finished =
+                    admin::status(state).start_offset >= offset && draining::is_known(added, cx);
                 // After several cutovers, this partition may itself still wait for earlier sources of the same keys.
                 self.draining.poll(state, &self.buffers.source, cx);
                 ShareResponse::IsDrained(self.draining.is_drained() && is_finished)
@@ -448,8 +449,20 @@ impl SharePartition {
                 let now = cx.now.monotonic;
                 ShareResponse::Reserve(self.isolation.reserve(claimant, request, state, now))
             }
-            ShareAction::FindRedrivable(candidates) => {
-                ShareResponse::FindRedrivable(admin::find_redrivable(&candidates, state, cx))
+            ShareAction::FindRedrivable(candidates) => ShareResponse::FindRedrivable(
+                admin::find_redrivable(&candidates, &self.draining, state, cx),
+            ),
+            ShareAction::SkipPaused(offsets) => {
+                ShareResponse::SkipPaused(admin::skip_paused(offsets, state, cx))
+            }
+            ShareAction::RedriveCorrected(correction) => {
+                ShareResponse::RedriveCorrected(admin::redrive_corrected(
+                    correction,
+                    &mut self.redrives,
+                    &self.draining,
+                    state,
+                    cx,
+                )?)
             }
             ShareAction::Inspect(messages) => ShareResponse::Inspect(self.inspect(&messages, cx)),
             ShareAction::FindCopies(query) => {
@@ -521,7 +534,7 @@ impl SharePartition {
         let rescan = &mut self.rescan;
         let losses = &mut self.losses;
         let has_expired = retention::expire(state, source, rescan, losses, expiring, cx);
-        admin::redrive(&mut self.redrives, state, redriving, cx);
+        admin::redrive(&mut self.redrives, &self.draining, state, redriving, cx);
         let has_more_work = self.fill_window(cx) || has_expired;
         if self.reads_source(cx) {
             self.draining
@@ -531,7 +544,7 @@ impl SharePartition {
         // Publishes and reads of the retry log must follow the appends that they depend on.
         self.state.flush(cx);
         self.outbox.poll(cx);
-        if self.exceeds_dead_letter_rate(cx) {
+        if self.is_suspended(cx) {
             // A claimed worker would get nothing from the other logs for as long as this one is paused.
             self.isolation.cancel();
         }
@@ -652,6 +665,11 @@ impl SharePartition {
             || (window.overlap(&offsets).is_some() && window.counts().leased > 0)
     }
 
+    /// Whether nothing may be leased. Settlements, retries and dead letters are still recorded.
+    fn is_suspended(&self, cx: &ShareContext) -> bool {
+        cx.policy.is_paused || self.exceeds_dead_letter_rate(cx)
+    }
+
     fn exceeds_dead_letter_rate(&self, cx: &ShareContext) -> bool {
         let limit = cx.policy.dead_letters_per_minute_max;
         limit.is_some_and(|limit| {
@@ -660,7 +678,7 @@ impl SharePartition {
     }
 
     fn has_demand(&self, cx: &ShareContext) -> bool {
-        cx.now.monotonic < self.demand_until && !self.exceeds_dead_letter_rate(cx)
+        cx.now.monotonic < self.demand_until && !self.is_suspended(cx)
     }
 
     fn reads_source(&self, cx: &ShareContext) -> bool {
@@ -756,7 +774,9 @@ impl SharePartition {
         let state = &self.state;
         let is_window_full =
             admission::window_capacity(state, cx) == 0 && state.window.counts().ready == 0;
-        if self.exceeds_dead_letter_rate(cx) {
+        if cx.policy.is_paused {
+            Some(Stall::Paused)
+        } else if self.exceeds_dead_letter_rate(cx) {
             Some(Stall::DeadLetterRate)
         } else if self.draining.stalled_by(state).is_some() && self.has_demand(cx) {
             Some(Stall::Draining)

@@ -13,7 +13,7 @@ use corelog_engine::limits::{
 };
 use corelog_engine::metadata::settings::{ClusterSetting, Domain, GroupSetting, Setting};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::share::ERROR_BYTES_MAX;
+use corelog_engine::share::{ERROR_BYTES_MAX, LISTED_ERROR_BYTES_MAX, LISTED_KEY_BYTES_MAX};
 use corelog_engine::tenant::Quota;
 use corelog_engine::tenant::limits::{
     ACL_FILTERS_MAX, ACLS_PER_CHANGE_MAX, NAME_BYTES_MAX, WEIGHTS,
@@ -157,6 +157,16 @@ fn add_request_limits(schemas: &mut Value) {
     optional("NackRequest", "delay_ms", range(0, DELAY_MS_MAX));
     optional("OffsetEntry", "metadata", text(OFFSET_METADATA_BYTES_MAX));
     optional("RedriveRequest", "rate_per_s", range(1, RATE_MAX));
+    optional(
+        "SkipMatchingRequest",
+        "key_prefix",
+        text(LISTED_KEY_BYTES_MAX),
+    );
+    optional(
+        "SkipMatchingRequest",
+        "error_contains",
+        text(LISTED_ERROR_BYTES_MAX),
+    );
     optional(
         "TransactionRequest",
         "timeout_ms",

@@ -11,14 +11,14 @@ use super::super::group::{validate_heartbeat, validate_join, validate_leave};
 use super::super::group_settings::ChangeGroupSettingsRequest;
 use super::super::limits::body_bytes_max;
 use super::super::offsets::validate_commit;
-use super::super::paused::skip_target;
+use super::super::paused::{skip_matching_page, skip_target};
 use super::super::payloads::{DownloadRequest, validate_upload};
 use super::super::producers::validate_producer;
 use super::super::publish::PublishBody;
-use super::super::redrives::validate_redrive;
+use super::super::redrives::{validate_correction, validate_redrive};
 use super::super::reset::validate_reset;
 use super::super::search::validate_search;
-use super::super::share::{validate_ack, validate_extend, validate_nack};
+use super::super::share::{validate_ack, validate_extend, validate_nack, validate_return};
 use super::super::tenants::{validate_new_tenant, validate_quotas, validate_tenant_change};
 use super::super::topics::{ChangeTopicRequest, CreateTopicRequest};
 use super::super::trace::validate_trace;
@@ -91,6 +91,9 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
         Route::Nack { .. } => validate_nack(parse_body(body)?).map(drop),
         Route::Extend { .. } => validate_extend(parse_body(body)?).map(drop),
         Route::SkipKey { .. } => skip_target(&parse_body(body)?, 1).map(drop),
+        Route::ReturnMessages { .. } => validate_return(parse_body(body)?).map(drop),
+        Route::SkipMatchingKeys { .. } => skip_matching_page(&parse_body(body)?).map(drop),
+        Route::CorrectDeadLetter { .. } => validate_correction(parse_body(body)?).map(drop),
         Route::CommitOffsets { .. } => validate_commit(parse_body(body)?).map(drop),
         Route::ResetOffsets { .. } => validate_reset(parse_body(body)?).map(drop),
         Route::JoinGroup { .. } => {

@@ -9,7 +9,7 @@ use corelog_net::http::dead_letters::{
 };
 use corelog_net::http::redrives::{
     EmptyRequest, RedrivePreview, parse_redrive_id, redrive_response, redrive_scope,
-    redrives_response, validate_redrive,
+    redrives_response, validate_correction, validate_redrive,
 };
 use corelog_net::http::{HttpResponse, Problem};
 
@@ -81,6 +81,21 @@ pub(crate) async fn create_redrive(
     } else {
         redrive_response(201, group, service.redrives().create(group, request).await?)
     })
+}
+
+/// Redrives one dead letter with another payload.
+pub(crate) async fn correct_dead_letter(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    let body = context.read_json().await?;
+    let request = validate_correction(body.parse()?)?;
+    context
+        .service
+        .dead_letters()
+        .correct(group, request)
+        .await?;
+    Ok(HttpResponse::no_content())
 }
 
 fn preview_response(counts: RedriveCounts) -> HttpResponse {

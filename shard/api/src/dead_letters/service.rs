@@ -11,20 +11,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use corelog_batch::batches;
+use corelog_batch::{batches, headers};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{
     DescribeGroup, FetchPartition, FetchRejection, Fetched, GroupState, OffsetFetch, Sync,
 };
 use corelog_engine::share::{
-    ConsumerFailure, Contract, DeadLetter, DeliveryEncoder, DescribeShare, FindRedrivable,
-    FindRedriven, Message, RedriveCandidate, Settled, Stall, SubscriptionKind,
+    ConsumerFailure, Contract, Correction, DeadLetter, DeliveryEncoder, DescribeShare,
+    FindRedrivable, FindRedriven, Message, RedriveCandidate, Settled, Stall, SubscriptionKind,
 };
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::operations::PagePosition;
 use corelog_net::operations::dead_letters::{
-    DeadLetterEntry, DeadLetterPage, DeadLetterQuery, DeadLetterRequest, RedriveRequest, Selection,
+    CorrectionRequest, DeadLetterEntry, DeadLetterPage, DeadLetterQuery, DeadLetterRequest,
+    RedriveRequest, Selection,
 };
 use corelog_net::operations::groups::is_assigned;
 use corelog_runtime::tenants::consume_budget;
@@ -198,7 +199,7 @@ impl DeadLetters<'_> {
                 };
                 candidates.entry(log).or_default().push(RedriveCandidate {
                     offset: message.offset,
-                    has_key: message.key.is_some(),
+                    key: message.key.clone(),
                 });
             }
             if is_shadow_run {
@@ -217,6 +218,85 @@ impl DeadLetters<'_> {
         }
         preview.truncated |= next.is_some();
         Ok(preview)
+    }
+
+    /// Redrives one dead letter with another payload. That is like a publish for the group's workers, so it requires Write
+    /// on the source topic.
+    ///
+    /// # Errors
+    /// [`Rejection::InvalidRequest`] if the position has no dead letter of the group, or a redrive would not deliver it.
+    pub async fn correct(
+        self,
+        group: &str,
+        request: CorrectionRequest,
+    ) -> Result<(), DetailedRejection> {
+        let CorrectionRequest {
+            selection,
+            position,
+            payload,
+        } = request;
+        self.service.require_group(GroupAccess::Read, group)?;
+        self.service
+            .topics()
+            .read_for(TopicAccess::Write, &selection.topic, |_| ())?;
+        let mut scope = self.scope(group, &selection, false).await?;
+        if scope.kind != SubscriptionKind::Share {
+            return Err(Rejection::WrongGroupType.into());
+        }
+        // The scan ends after this record.
+        let index = position.partition.get() as usize;
+        scope.ranges.truncate(index + 1);
+        if let Some((_, end)) = scope.ranges.get_mut(index) {
+            *end = position.offset.plus(1).min(*end);
+        }
+        let (mut page, _reservation) = self
+            .scan_page(&scope, &|_| true, position, 1, decoded_bytes)
+            .await?;
+        let record = format!(
+            "offset {} of partition {}-{index}",
+            position.offset, scope.topic_name
+        );
+        let Some(DeadLetterEntry {
+            dead_letter,
+            is_redriven,
+            ..
+        }) = page.entries.pop()
+        else {
+            return Err(match page.next {
+                // The reads returned nothing, because memory is short.
+                Some(_) => Rejection::Overloaded.into(),
+                None => invalid(format!(
+                    "{record} is not a dead letter of group {group}; list its dead letters"
+                )),
+            });
+        };
+        if is_redriven == Some(true) {
+            return Err(invalid(format!(
+                "the dead letter at {record} was already redriven, possibly by an earlier attempt of this request"
+            )));
+        }
+        let log = PartitionId {
+            topic: scope.retry_topic,
+            partition: PartitionIndex(dead_letter.partition),
+        };
+        let correction = Correction {
+            sequence: dead_letter.sequence,
+            message: Box::new(Message {
+                value: Some(payload),
+                // The reference to a large payload would take precedence over the value.
+                headers: dead_letter.message.headers.without(headers::OBJECT),
+                ..dead_letter.message
+            }),
+        };
+        // Without its content, the message has lost its key too.
+        if dead_letter.is_content_omitted
+            || !self.service.share_groups().call(log, correction).await?
+        {
+            return Err(invalid(format!(
+                "the dead letter at {record} cannot be redriven, for example after a skip or a reset; publish the payload as a new message"
+            )));
+        }
+        Ok(())
     }
 
     /// Authorizes reading the selected dead letters and freezes their scope.

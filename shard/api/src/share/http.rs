@@ -2,22 +2,23 @@
 
 use std::collections::BTreeMap;
 
-use corelog_api::share::SkipRequest;
+use corelog_api::share::{SkipMatchingRequest, SkipRequest};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::OffsetQuery;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::share::{
     Contract, DescribeShare, INSPECTED_MAX, Inspect, InspectedMessage, LeaseRequest, Leased,
-    LeasedRange, ListPaused, Outcome, PausedKey, Receipt, Skip, SourcePosition, Stage,
+    LeasedRange, ListPaused, Outcome, PausedKey, Receipt, Skip, SkipPaused, SourcePosition, Stage,
     SubscriptionKind,
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::fetch::{FetchFrom, FetchRequest, FetchedPartition, fetch_response};
 use corelog_net::http::paused::{
-    PausedQuery, SkipTarget, paused_page, paused_response, skip_response, skip_target,
+    PausedQuery, SkipTarget, is_selected, paused_page, paused_response, skip_matching_page,
+    skip_response, skip_target,
 };
 use corelog_net::http::share::{
-    SettleRequest, settle_response, validate_ack, validate_extend, validate_nack,
+    SettleRequest, settle_response, validate_ack, validate_extend, validate_nack, validate_return,
 };
 use corelog_net::http::{HttpResponse, Problem};
 use corelog_net::operations::{PagePosition, PositionPage};
@@ -217,6 +218,13 @@ pub(crate) async fn nack(
     settle(context, group, validate_nack).await
 }
 
+pub(crate) async fn return_messages(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    settle(context, group, validate_return).await
+}
+
 pub(crate) async fn extend(
     context: &mut RequestContext,
     group: &str,
@@ -224,7 +232,7 @@ pub(crate) async fn extend(
     settle(context, group, validate_extend).await
 }
 
-/// Acknowledges, fails or extends deliveries.
+/// Acknowledges, fails, returns or extends deliveries.
 async fn settle<B: DeserializeOwned + 'static>(
     context: &mut RequestContext,
     group: &str,
@@ -265,15 +273,75 @@ pub(crate) async fn list_paused_keys(
     query: &PausedQuery,
 ) -> Result<HttpResponse, Problem> {
     let PositionPage { start, size } = paused_page(query)?;
-    let PagePosition {
-        mut partition,
-        mut offset,
-    } = start.unwrap_or_default();
     let service = &context.service;
     service.require_group(GroupAccess::Describe, group)?;
     let (topic, partitions) = find_subscription(service, group, &query.topic).await?;
+    let start = start.unwrap_or_default();
+    let (mut entries, next) = read_paused(service, topic, start, partitions, size).await?;
+    add_delivery_times(context, topic, &mut entries).await?;
+    Ok(paused_response(&entries, next))
+}
+
+/// Examines one page of blocked keys, and gives up the dead letters that match a filter.
+pub(crate) async fn skip_matching_keys(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    let body: SkipMatchingRequest = context.read_json().await?.parse()?;
+    let PositionPage { start, size } = skip_matching_page(&body)?;
+    let service = &context.service;
+    let access = if body.dry_run {
+        GroupAccess::Describe
+    } else {
+        GroupAccess::Read
+    };
+    service.require_group(access, group)?;
+    let (topic, mut end) = find_subscription(service, group, &body.topic).await?;
+    let mut start = start.unwrap_or_default();
+    if let Some(index) = body.partition {
+        let partition = service.partitions().require(&body.topic, index)?.partition;
+        start = start.max(PagePosition {
+            partition,
+            offset: Offset::ZERO,
+        });
+        end = index + 1;
+    }
+    let (mut entries, next) = read_paused(service, topic, start, end, size).await?;
+    entries.retain(|(_, paused)| is_selected(&body, paused));
+    if body.dry_run {
+        return Ok(paused_response(&entries, next));
+    }
+    let mut skipped = Vec::new();
+    for keys in entries.chunk_by(|a, b| a.0 == b.0) {
+        let log = PartitionId {
+            topic,
+            partition: keys[0].0,
+        };
+        let skip = SkipPaused(keys.iter().map(|(_, paused)| paused.offset).collect());
+        // A key that was redriven or skipped since the listing is left out.
+        let offsets = service.share_groups().call(log, skip).await?;
+        let confirmed = keys
+            .iter()
+            .filter(|(_, paused)| offsets.binary_search(&paused.offset).is_ok());
+        skipped.extend(confirmed.cloned());
+    }
+    Ok(paused_response(&skipped, next))
+}
+
+/// Up to `size` blocked keys from `start` in the retry logs below the index `end`, and the position of the next one.
+async fn read_paused(
+    service: &Service,
+    topic: TopicId,
+    start: PagePosition,
+    end: u32,
+    size: usize,
+) -> Result<(Vec<(PartitionIndex, PausedKey)>, Option<PagePosition>), Rejection> {
+    let PagePosition {
+        mut partition,
+        mut offset,
+    } = start;
     let mut entries = Vec::new();
-    while partition.get() < partitions && entries.len() <= size {
+    while partition.get() < end && entries.len() <= size {
         let list = ListPaused(offset, (size + 1 - entries.len()) as u32);
         let keys = service
             .share_groups()
@@ -286,8 +354,12 @@ pub(crate) async fn list_paused_keys(
         partition.0 += u32::from(next.is_none());
         offset = next.unwrap_or(Offset::ZERO);
     }
-    add_delivery_times(context, topic, &mut entries).await?;
-    Ok(paused_response(&entries, size))
+    let next = entries.get(size).map(|(partition, paused)| PagePosition {
+        partition: *partition,
+        offset: paused.offset,
+    });
+    entries.truncate(size);
+    Ok((entries, next))
 }
 
 /// Sets `retry_at_ms` of the keys that are held for a delayed message, which its own partition need not list. It stays

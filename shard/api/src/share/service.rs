@@ -57,17 +57,20 @@ impl ShareGroups<'_> {
             .service
             .authorize_share_action(log.topic, &action)
             .map(|()| {
-                let entry = match &action {
-                    ShareAction::Skip(..) => Some(
-                        self.service
-                            .begin_audit("skip_message", self.audit_log_name(log)),
-                    ),
-                    ShareAction::ResetShare(_) => Some(
-                        self.service
-                            .begin_audit("reset_offsets", self.audit_log_name(log)),
-                    ),
+                let audited = match &action {
+                    ShareAction::Skip(..) => Some(("skip_message", String::new())),
+                    ShareAction::SkipPaused(_) => Some(("skip_messages", String::new())),
+                    ShareAction::ResetShare(_) => Some(("reset_offsets", String::new())),
+                    ShareAction::RedriveCorrected(correction) => Some((
+                        "correct_dead_letter",
+                        format!(" offset {}", correction.message.offset),
+                    )),
                     _ => None,
                 };
+                let entry = audited.map(|(operation, suffix)| {
+                    self.service
+                        .begin_audit(operation, self.audit_log_name(log) + &suffix)
+                });
                 (
                     entry,
                     self.service
@@ -83,10 +86,23 @@ impl ShareGroups<'_> {
             };
             if let Some(mut entry) = entry {
                 // The offset identifies the message without revealing its key.
-                if let Ok(ShareResponse::Skip(offset)) = &response {
-                    entry.resource += &format!(" offset {offset}");
+                let mut error = response.as_ref().err().copied();
+                match &response {
+                    Ok(ShareResponse::Skip(offset)) => {
+                        entry.resource += &format!(" offset {offset}")
+                    }
+                    Ok(ShareResponse::SkipPaused(offsets)) => {
+                        entry.resource += &format!(" count {}", offsets.len());
+                        if let Some((first, last)) = offsets.first().zip(offsets.last()) {
+                            entry.resource += &format!(" offsets {first} to {last}");
+                        }
+                    }
+                    Ok(ShareResponse::RedriveCorrected(false)) => {
+                        error = Some(Rejection::InvalidRequest)
+                    }
+                    _ => {}
                 }
-                entry.finish(response.as_ref().err().copied());
+                entry.finish(error);
             }
             O::response(response?).ok_or(Rejection::NotLeader)
         }

@@ -347,6 +347,7 @@ impl Tracer<'_> {
         });
         Ok(Reader::Share {
             contract: logs.policy.contract,
+            pauses: logs.policy.pauses_after_last_attempt,
             isolation: logs.policy.isolation,
             start: start.unwrap_or_default(),
         })

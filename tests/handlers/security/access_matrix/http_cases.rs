@@ -95,6 +95,12 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
             consumer,
             json!({ "receipts": [target.receipts[2]], "lease_ms": 900_000 }),
         ),
+        "return_messages" => (consumer, json!({ "receipts": [target.receipts[3]] })),
+        "skip_matching_keys" => (consumer, json!({ "topic": "leased", "key_prefix": "x" })),
+        "correct_dead_letter" => (
+            Acls(&[("group", "read"), ("topic", "read"), ("topic", "write")]),
+            json!({ "topic": "wrong", "dead_letter_partition": 0, "dead_letter_offset": 0, "payload": "x" }),
+        ),
         "list_paused_keys" => (Acls(&[("group", "describe"), ("topic", "read")]), Null),
         "skip_key" => (consumer, json!({ "topic": "leased", "message_key": "d" })),
         "join_group" => (
@@ -171,6 +177,8 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
             ("{group}", "join_group") => "joined-by-http",
             ("{group}", "heartbeat" | "leave_group") => "members",
             ("{group}", "ack" | "nack" | "extend" | "list_paused_keys" | "skip_key") => "leased",
+            ("{group}", "return_messages" | "skip_matching_keys") => "leased",
+            ("{group}", "correct_dead_letter") => "wrong",
             ("paused-keys", _) => "paused-keys?topic=leased",
             ("{group}", label) if label.contains("dead_letter") || label.contains("redrive") => {
                 "failing"

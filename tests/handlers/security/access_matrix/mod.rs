@@ -271,6 +271,22 @@ impl Target {
                 response["redrives"][0]["state"] == "completed"
             });
         }
+        if is_missing("/v1/topics/wrong") {
+            secured.create_topic(OWNER, "wrong", 1);
+            post(
+                "/v1/topics/wrong/messages:publish",
+                json!({ "messages": [{ "payload": "hidden" }] }),
+            );
+            let fetch = json!({ "topic": "wrong", "lease_ms": 900_000, "max_wait_ms": 20_000 });
+            let fetched = post("/v1/groups/wrong/messages:fetch", fetch);
+            let nack = json!({ "receipts": [fetched["messages"][0]["receipt"]], "error_class": "permanent" });
+            post("/v1/groups/wrong/messages:nack", nack);
+            secured.wait_everywhere(
+                OWNER,
+                "/v1/groups/wrong/dead-letters?topic=wrong",
+                |response| response["dead_letters"][0].is_object(),
+            );
+        }
         if is_missing("/v1/topics/large") {
             secured.create_topic(OWNER, "large", 1);
         }
@@ -375,7 +391,7 @@ impl Target {
     }
 }
 
-/// Leases the keys `a` to `c` and blocks the key `d` in the group and topic `leased`.
+/// Leases the keys `a` to `c` and `e`, and blocks the key `d` in the group and topic `leased`.
 fn seed_leases(secured: &Secured, is_new: bool) -> Vec<Value> {
     let post = |path: &str, body| secured.call(OWNER, "POST", &format!("/v1/{path}"), &body);
     if is_new {
@@ -384,7 +400,7 @@ fn seed_leases(secured: &Secured, is_new: bool) -> Vec<Value> {
             json!({ "name": "leased", "partitions": 1, "settings": { "corelog.order": "key" } }),
         );
         let messages =
-            ["a", "b", "c", "d"].map(|key| json!({ "message_key": key, "payload": "hidden" }));
+            ["a", "b", "c", "e", "d"].map(|key| json!({ "message_key": key, "payload": "hidden" }));
         post(
             "topics/leased/messages:publish",
             json!({ "messages": messages }),
@@ -400,7 +416,7 @@ fn seed_leases(secured: &Secured, is_new: bool) -> Vec<Value> {
         json!({ "topic": "leased", "lease_ms": 900_000, "max_wait_ms": 20_000 }),
     );
     let mut receipts =
-        Vec::from_iter((0..4).map(|index| fetched["messages"][index]["receipt"].clone()));
+        Vec::from_iter((0..5).map(|index| fetched["messages"][index]["receipt"].clone()));
     post(
         "groups/leased/messages:nack",
         json!({ "receipts": [receipts.pop()], "error": "hidden", "delay_ms": 900_000 }),
@@ -680,6 +696,7 @@ fn every_api_and_route_enforces_its_permission() {
             "delete_offsets",
             "reset_offsets",
             "skip_message",
+            "correct_dead_letter",
             "abort_transaction",
             "create_redrive",
             "reassign",

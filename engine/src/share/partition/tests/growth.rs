@@ -369,3 +369,29 @@ fn only_ordered_contracts_wait_for_a_source() {
         assert_eq!(topic.drain(1), expected, "{contract:?}");
     }
 }
+
+#[test]
+fn finished_key_is_not_redriven_after_it_has_moved() {
+    let mut world = World::new(Contract::PauseKey);
+    world.policy.pauses_after_last_attempt = false;
+    world.publish("abcdefgh");
+    world.drain(reject());
+    assert_eq!(world.dead_offsets().len(), 8);
+    // With metadata from before the cutover, the source could still redrive a moved key.
+    let is_drained = ShareAction::IsDrained(Offset(8), crate::ids::PartitionIndex(1));
+    assert_eq!(
+        world.handle(is_drained.clone()),
+        Ok(ShareResponse::IsDrained(false))
+    );
+    world.grow(&[8]);
+    assert_eq!(world.handle(is_drained), Ok(ShareResponse::IsDrained(true)));
+
+    world.start_redrive();
+    (0..8).for_each(|_| world.sleep(100));
+    let partitions = 2.try_into().unwrap();
+    let keys = (0..).zip(b"abcdefgh");
+    let kept = keys.filter(|(_, key)| corelog_batch::partition_for_key(&[**key], partitions) == 0);
+    let kept = Vec::from_iter(kept.map(|(offset, _)| offset));
+    assert!((1..8).contains(&kept.len()));
+    assert_eq!(world.drain(Outcome::Ack), kept);
+}

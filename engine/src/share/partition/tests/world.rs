@@ -172,6 +172,7 @@ impl World {
                 pauses_after_last_attempt: contract.is_ordered(),
                 waits_at_gap: false,
                 outage_ms_max: 0,
+                is_paused: false,
                 attempts_max: 3,
                 backoff_ms: 1_000,
                 backoff_max_ms: 3_000,

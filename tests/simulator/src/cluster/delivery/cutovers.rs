@@ -215,6 +215,22 @@ impl World {
         Ok(())
     }
 
+    /// Adds the keys that have left each source partition to its histories.
+    pub(super) fn record_moved_keys(&mut self) {
+        let topic = self.topic_named(SOURCE_TOPIC);
+        let grown = topic.filter(|topic| topic.slot_map.is_some());
+        let Some(routing) = grown.and_then(|topic| topic.key_routing()) else {
+            return;
+        };
+        for (log, observed) in &mut self.shares.logs {
+            let messages = observed.history.messages.values();
+            let keys = messages.filter_map(|message| message.content.key.clone());
+            let moved =
+                keys.filter(|key| routing.table.partition_of(key.as_bytes()) != log.partition.0);
+            observed.history.moved_keys = moved.collect();
+        }
+    }
+
     /// Checks that share groups have kept the order and the versions of the keys that have moved.
     pub(super) fn check_moved_keys(&mut self) -> CheckResult {
         for (log, added) in &self.shares.logs {

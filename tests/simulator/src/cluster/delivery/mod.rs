@@ -375,6 +375,7 @@ impl World {
         check: impl Fn(&ShareGroups, &Observed) -> CheckResult,
     ) -> CheckResult {
         self.record_committed_messages()?;
+        self.record_moved_keys();
         self.shares.logs.iter().try_for_each(|(log, observed)| {
             check(&self.shares, observed).map_err(|Violation { invariant, details }| {
                 let Observed { group, status, .. } = observed;

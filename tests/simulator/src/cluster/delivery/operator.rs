@@ -50,7 +50,13 @@ impl World {
             _ => 0,
         };
         let dead_letter_topic = self.dead_letter_topic(log.topic).map(|topic| topic.id);
-        if plan.shares_dead_letter_topic && dead_letter_topic.is_none() && self.rng.one_in(4) {
+        let policy = self.consensus.image.retry_policy(log.topic);
+        if policy.is_some_and(|policy| policy.is_paused) && (!is_faulty || self.rng.one_in(4)) {
+            self.configure_group(group, "corelog.paused", "false".into());
+        } else if is_faulty && self.rng.one_in(plan.pause_one_in) {
+            self.configure_group(group, "corelog.paused", "true".into());
+        } else if plan.shares_dead_letter_topic && dead_letter_topic.is_none() && self.rng.one_in(4)
+        {
             self.create_shared_dead_letter_topic();
         } else if let Some(topic) = dead_letter_topic
             && is_faulty
@@ -310,7 +316,10 @@ impl World {
             Order::Partition => None,
         };
         let key_bytes = key.clone().map(|key| key.into_bytes().into());
-        let action = ShareAction::Skip(key_bytes, expected);
+        let action = match expected {
+            Some(offset) if self.rng.one_in(2) => ShareAction::SkipPaused(vec![offset]),
+            _ => ShareAction::Skip(key_bytes, expected),
+        };
         let id = self.send_action(client, (log, route), action, Purpose::Skip);
         let skip = Skip {
             span: Span::open(self.now_us),
@@ -447,6 +456,22 @@ impl World {
                         .entry(id.0)
                         .and_modify(|skip| (skip.span, skip.offset) = (span, Some(offset.get())));
                 }
+                ShareResponse::SkipPaused(offsets) => {
+                    self.trace.cover_if(!offsets.is_empty(), "skip by offset");
+                    if let Some(skip) = history.skips.remove(&id.0)
+                        && let Some(offset) = offsets.first().map(|offset| offset.get())
+                    {
+                        let offset = Some(offset);
+                        history.skips.insert(
+                            id.0,
+                            Skip {
+                                span,
+                                offset,
+                                ..skip
+                            },
+                        );
+                    }
+                }
                 ShareResponse::ListPaused(paused) => observed.paused.clone_from(paused),
                 ShareResponse::DescribeShare(status) => self.record_status(pending, span, status),
                 _ => {}
@@ -491,6 +516,11 @@ impl World {
         }
         self.trace
             .cover_if(status.stall == Some(Stall::Draining), "draining");
+        self.trace
+            .cover_if(status.stall == Some(Stall::Paused), "paused group");
+        let has_continued = self.plan.delivery.policy.continues && totals.redriven > 0;
+        self.trace
+            .cover_if(has_continued, "redrive of a continued key");
         self.trace.cover_if(status.held_keys > 0, "held key");
         self.trace.cover_if(totals.expired > 0, "expired message");
         self.trace

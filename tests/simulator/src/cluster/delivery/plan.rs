@@ -54,6 +54,8 @@ pub struct DeliveryPlan {
     pub worker_fault_one_in: u64,
     /// One in N actions of the operator is a skip, and as many are redrives.
     pub repair_one_in: u64,
+    /// One in N actions of the operator pauses a group.
+    pub pause_one_in: u64,
     /// One in N actions of the operator is an offset reset.
     pub reset_one_in: u64,
     /// One in N actions of the operator deletes a dead-letter topic.
@@ -122,7 +124,13 @@ impl Plan {
         let lease_ms_max = policy.lease_total_ms_max.to_string();
         let deadline_ms = if policy.has_deadline { "500" } else { "-1" };
         let rate_max = if rng.one_in(20) { "4" } else { "-1" };
+        let after_last_attempt = if policy.continues {
+            "continue"
+        } else {
+            "pause"
+        };
         let configs = [
+            ("corelog.after_last_attempt", after_last_attempt),
             ("corelog.retry.max.attempts", attempts_max.as_str()),
             ("corelog.retry.backoff.ms", backoff_ms.as_str()),
             ("corelog.retry.deadline.ms", deadline_ms),
@@ -150,6 +158,7 @@ impl DeliveryPlan {
         Self {
             policy: Policy {
                 order,
+                continues: order != Order::Unordered && rng.one_in(3),
                 has_versions: features.has(Feature::ConvergeByVersion) || changes_contract,
                 may_omit_versions: changes_contract,
                 is_shadow: false,
@@ -168,6 +177,7 @@ impl DeliveryPlan {
             batches: rng.pick(&[8, 16, 32]) * (1 + u64::from(features.has(Feature::Compaction))),
             worker_fault_one_in: rng.pick(&[5, 20]),
             repair_one_in: rng.pick(&[0, 4, 15]),
+            pause_one_in: rng.pick(&[0, 0, 30]),
             reset_one_in: u64::from(features.has(Feature::Resets)) * rng.pick(&[10, 30]),
             deletion_one_in: rng.pick(&[0, 0, 0, 20]),
         }
