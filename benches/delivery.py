@@ -67,8 +67,8 @@ def unordered():
 
 
 def strict():
-    """Each key has one message in flight, so 100 keys allow 100 messages per round of acknowledgments and leases."""
-    records = 50_000
+    """`consume --share` leases runs, and prints the messages of a key one at a time."""
+    records = 200_000
     header("`consume --share`", "messages per second", "messages per disk write")
     with start_corelog(zones=ARGUMENTS.zones) as corelog:
         corelog.call("topics", name="load", partitions=1, settings={"corelog.order": "key"})
@@ -78,6 +78,19 @@ def strict():
             f"--max-records={records}", "--format=json", f"--bootstrap={corelog.bootstrap}")
         seconds, [after] = time.monotonic() - started, corelog.totals("corelog_disk_writes_total")
         row("strict order, 100 keys", f"{records / seconds:,.0f}", f"{records * ARGUMENTS.zones / (after - before):.1f}", target="", is_met=True)
+
+
+def busy_key():
+    records = 500_000
+    header("`consume --share`, one key", "messages per second")
+    with start_corelog(zones=ARGUMENTS.zones) as corelog:
+        corelog.call("topics", name="load", partitions=1, settings=KEY_ORDER)
+        load(corelog.bootstrap, "publish", records=records, keys=1, record_bytes=100)
+        started = time.monotonic()
+        run(ARGUMENTS.release / "corelog", "consume", "load", "--share", f"--group={next(GROUPS)}", "--from=earliest",
+            f"--max-records={records}", f"--bootstrap={corelog.bootstrap}")
+        rate = records / (time.monotonic() - started)
+    row("100-byte messages", f"{rate:,.0f}", target="10,000", is_met=rate >= 10_000)
 
 
 def ordered():
@@ -122,7 +135,7 @@ def parked():
 
 
 if __name__ == "__main__":
-    PARTS = {part.__name__: part for part in (unordered, strict, ordered, parked)}
+    PARTS = {part.__name__: part for part in (unordered, strict, busy_key, ordered, parked)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--directory", type=lambda it: pathlib.Path(it).resolve(), required=True, help="a directory on the disk under test")
     parser.add_argument("--release", type=pathlib.Path, default=ROOT / "target/release", help="the directory of the release build")

@@ -149,6 +149,8 @@ pub struct Shard {
     pub failovers: RefCell<FailoverTracker>,
     /// See [`ToCore::LastNeeded`].
     pub last_needed_at: Cell<Monotonic>,
+    /// See [`ToCore::BusyShareSessions`].
+    pub busy_share_sessions: Cell<usize>,
     /// The counters of the Kafka and HTTP APIs.
     pub counters: Rc<ShardCounters>,
 }
@@ -208,6 +210,7 @@ impl Shard {
             audit,
             failovers: RefCell::default(),
             last_needed_at: Cell::default(),
+            busy_share_sessions: Cell::default(),
             counters: Rc::clone(&context.counters),
             context,
         });
@@ -519,6 +522,7 @@ impl Shard {
                 let _ = reply.send(replica.is_some_and(|led| led.is_leaving_epoch(epoch, now)));
             }
             ToCore::LastNeeded(reply) => drop(reply.send(self.last_needed_at.get())),
+            ToCore::BusyShareSessions(reply) => drop(reply.send(self.busy_share_sessions.get())),
             ToCore::IsTopicReleased(topic, reply) => {
                 let is_released = self.context.state.borrow().is_topic_removed(topic);
                 let _ = reply.send(is_released);

@@ -8,6 +8,7 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
+use siphasher::sip::SipHasher24;
 
 use super::{Message, RedriveId};
 use crate::encoding::byte_strings;
@@ -31,10 +32,18 @@ pub const LISTED_ERROR_BYTES_MAX: usize = 128;
 #[cbor(transparent)]
 pub struct LeaseId(pub u64);
 
-/// The random id of a Kafka share session.
+/// The id of a Kafka share session. It is random, unless it comes from [`SessionId::of_member`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 #[cbor(transparent)]
 pub struct SessionId(pub u64);
+
+impl SessionId {
+    /// The id that all sessions of a group member have, on any broker. Another user cannot obtain it.
+    pub fn of_member(user: &str, member_id: &str) -> Self {
+        let user = SipHasher24::new().hash(user.as_bytes());
+        Self(SipHasher24::new_with_keys(user, 0).hash(member_id.as_bytes()))
+    }
+}
 
 /// Identifies a client across all its connections. Two clients with the same id only delay each other's suspects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -116,6 +125,9 @@ pub struct LeaseRequest {
     /// split batch would have to be sent again.
     #[n(5)]
     pub messages_extra: u32,
+    /// The most consecutive messages of one ordered key in a lease.
+    #[n(6)]
+    pub run_max: u32,
 }
 
 /// One retry log of a fetch response. Logs without messages or an error are omitted.
@@ -149,6 +161,9 @@ pub struct Leased {
     /// The number of messages that were still available afterward. An estimate.
     #[n(4)]
     pub available: u32,
+    /// Without a lease: when this core last leased to the worker, in milliseconds since the Unix epoch. An upper estimate.
+    #[n(5)]
+    pub worker_leased_at_ms: u64,
 }
 
 /// Consecutive leased messages.

@@ -50,6 +50,11 @@ pub struct FetchRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(min_length = 1))]
     pub worker_id: Option<String>,
+    /// With `lease_ms`, the most consecutive messages of one ordered key; 1 by default. The worker must process them in order,
+    /// and stop the key at its first failure.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(minimum = 1))]
+    pub max_run_length: Option<u32>,
     #[serde(default)]
     pub positions: Vec<Position>,
     #[serde(skip_serializing_if = "Option::is_none")]

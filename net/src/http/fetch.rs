@@ -94,6 +94,8 @@ pub struct FetchRequest {
     pub lease_ms: Option<u32>,
     /// The process that holds the leased messages together with those of its other fetches.
     pub worker: Option<WorkerId>,
+    /// The most consecutive messages of one ordered key that are leased.
+    pub run_max: u32,
     /// Selects the messages of a read without a group.
     pub filter: Option<Arc<Filter>>,
     /// Whether each message is returned with its envelope.
@@ -114,6 +116,7 @@ impl FetchRequest {
             wait_ms: 0,
             lease_ms: None,
             worker: None,
+            run_max: 1,
             filter: None,
             has_envelopes: false,
         }
@@ -171,6 +174,14 @@ pub fn validate_fetch(body: api::FetchRequest) -> Result<FetchRequest, Problem> 
             "worker_id must not be empty, and requires lease_ms",
         ));
     }
+    if body
+        .max_run_length
+        .is_some_and(|length| length == 0 || body.lease_ms.is_none())
+    {
+        return Err(Problem::invalid(
+            "max_run_length must be at least 1, and requires lease_ms",
+        ));
+    }
     let only_topic = if topics.len() == 1 {
         topics.first()
     } else {
@@ -215,6 +226,7 @@ pub fn validate_fetch(body: api::FetchRequest) -> Result<FetchRequest, Problem> 
         wait_ms,
         lease_ms: body.lease_ms.map(validate_lease).transpose()?,
         worker,
+        run_max: body.max_run_length.unwrap_or(1),
         filter: None,
         has_envelopes,
     })

@@ -28,6 +28,7 @@ pub mod produce;
 pub mod replicas;
 pub mod scram_credentials;
 pub mod share_fetch;
+pub mod share_pace;
 pub mod share_session;
 #[cfg(test)]
 mod tests;

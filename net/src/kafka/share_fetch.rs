@@ -73,6 +73,7 @@ pub fn lease_request(
         session: None,
         is_combined: false,
         messages_extra: 0,
+        run_max: u32::try_from(request.max_run_length).unwrap_or(0).max(1),
     })
 }
 
@@ -310,6 +311,18 @@ impl ShareFetchBuilder {
         self.partitions
             .values()
             .any(|partition| !partition.error_code.is_none())
+    }
+
+    /// Removes the errors after which a client refreshes its metadata.
+    pub fn remove_redirects(&mut self) {
+        self.endpoints.clear();
+        for data in self.partitions.values_mut() {
+            if data.error_code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
+                data.error_code = ErrorCode::NONE;
+                data.error_message = None;
+                data.current_leader = LeaderIdAndEpoch::default();
+            }
+        }
     }
 
     /// Adds leased records. `is_extended` includes the tagged fields for the native client.

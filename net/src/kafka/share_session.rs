@@ -19,6 +19,7 @@ use corelog_engine::time::Monotonic;
 use corelog_wire::ShareFetchRequest;
 
 use super::share_fetch::{PartitionKey, requested_partitions};
+use super::share_pace::FetchSize;
 
 /// Maximum number of partitions in a session.
 pub const PARTITIONS_MAX: usize = 10_000;
@@ -42,6 +43,14 @@ impl Unacknowledged {
         (self.offsets.end - self.offsets.start) as u32
     }
 
+    /// Each message as a delivery of its own.
+    pub fn split(&self) -> impl Iterator<Item = Self> {
+        self.offsets.clone().map(|offset| Self {
+            offsets: offset..offset + 1,
+            ..*self
+        })
+    }
+
     /// The settlement of exactly this delivery.
     pub fn settlement(&self, outcome: Outcome) -> Settlement {
         Settlement {
@@ -61,6 +70,7 @@ pub struct ShareSession {
     /// By partition and last offset.
     deliveries: BTreeMap<(PartitionKey, u64), Unacknowledged>,
     last_delivery: Monotonic,
+    size: FetchSize,
 }
 
 impl ShareSession {
@@ -98,6 +108,15 @@ impl ShareSession {
             .collect()
     }
 
+    /// The partitions that the client still fetches from, and of which it holds a running lease.
+    pub fn held_partitions(&self, now: Monotonic) -> BTreeSet<PartitionKey> {
+        self.deliveries
+            .iter()
+            .filter(|((key, _), delivery)| delivery.expires > now && self.partitions.contains(key))
+            .map(|((key, _), _)| *key)
+            .collect()
+    }
+
     /// An estimate of the session's memory, for half-full tree nodes.
     pub fn memory_bytes(&self) -> usize {
         let delivery = size_of::<(PartitionKey, u64, Unacknowledged)>();
@@ -106,8 +125,8 @@ impl ShareSession {
                 + self.deliveries.len() * delivery)
     }
 
-    /// The number of messages that the session may acquire.
-    pub fn capacity(&self, now: Monotonic) -> u32 {
+    /// The number of messages that the next fetch may acquire with a lease of `lease_ms`.
+    pub fn capacity(&self, lease_ms: u32, now: Monotonic) -> u32 {
         if self
             .deliveries
             .values()
@@ -115,7 +134,12 @@ impl ShareSession {
         {
             return 0;
         }
-        UNACKNOWLEDGED_MAX.saturating_sub(self.deliveries.values().map(Unacknowledged::count).sum())
+        let free = UNACKNOWLEDGED_MAX.saturating_sub(self.unacknowledged());
+        free.min(self.size.limit(lease_ms))
+    }
+
+    fn unacknowledged(&self) -> u32 {
+        self.deliveries.values().map(Unacknowledged::count).sum()
     }
 
     /// Whether only expired deliveries remain (invariant 2).
@@ -182,11 +206,12 @@ impl ShareSession {
                 );
             }
         }
-        if !is_repeated {
+        if !is_repeated && deliveries.clone().next().is_some() {
             for (key, delivery) in deliveries {
                 self.insert(key, delivery);
-                self.last_delivery = now;
             }
+            self.last_delivery = now;
+            self.size.on_delivered(self.unacknowledged(), lease_ms, now);
         }
         if cfg!(debug_assertions) {
             self.check_invariants();
@@ -237,6 +262,7 @@ impl ShareSession {
         result: Result<Settled, Rejection>,
         now: Monotonic,
     ) {
+        self.size.on_acknowledged(delivery.count(), now);
         let expires = match (result, renewed_ms) {
             (Ok(_) | Err(Rejection::StaleReceipt | Rejection::MessageLost), None) => return,
             (Ok(_), Some(lease_ms)) => now.plus_ms(lease_ms.into()),

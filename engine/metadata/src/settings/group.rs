@@ -49,6 +49,8 @@ settings! {
         "If set, overrides the topic's retry deadline.";
     RetryMaxAttempts, "corelog.retry.max.attempts", Setting::RetryMaxAttempts.domain(),
         "If set, overrides the topic's maximum number of deliveries.";
+    RunMaxLength, "corelog.run.max.length", int(1, 10_000, 1),
+        "The most consecutive messages of one ordered key in a fetch of a Kafka share consumer. Above 1, the consumer must stop a key at its first failure.";
     AutoOffsetReset, "share.auto.offset.reset", Domain::StartPosition,
         "Where a share group starts to read a topic: latest, earliest, or a time in the past such as by_duration:PT1H.";
     DeliveryCountLimit, "share.delivery.count.limit", Setting::RetryMaxAttempts.domain(),
@@ -158,6 +160,11 @@ impl GroupConfig {
     /// The lease duration for clients that do not choose one.
     pub fn lease_ms(&self) -> u32 {
         self.integer(GroupSetting::RecordLockDurationMs) as u32
+    }
+
+    /// The most consecutive messages of one ordered key that a Kafka share consumer acquires at once.
+    pub fn run_max(&self) -> u32 {
+        self.integer(GroupSetting::RunMaxLength) as u32
     }
 
     /// The configured dead-letter topic.

@@ -59,6 +59,8 @@ struct Logs {
     changed: BTreeSet<PartitionId>,
     /// The log of a retry topic that last claimed a worker. Claims that have ended are removed once a second.
     claimants: BTreeMap<(TopicId, WorkerId), PartitionId>,
+    /// The time of the latest lease by [`worker_slot`], in milliseconds since the Unix epoch.
+    leased_at_ms: BTreeMap<u32, u64>,
 }
 
 /// The result of one pass of a fetch over its logs.
@@ -73,6 +75,11 @@ struct Pass {
     is_final: bool,
     /// The last log that is reading.
     reading: Option<PartitionId>,
+}
+
+/// Workers share a bounded number of slots, so that nothing has to be removed when one leaves.
+const fn worker_slot(worker: WorkerId) -> u32 {
+    worker.0 % 4_096
 }
 
 impl Logs {
@@ -163,6 +170,9 @@ impl Logs {
             messages_max: fetch.lease.map_or(0, |lease| lease.messages_max),
             spans_cores: fetch.lease.is_some_and(|lease| lease.is_combined),
         };
+        let worker_leased_at_ms = worker
+            .and_then(|worker| self.leased_at_ms.get(&worker_slot(worker)).copied())
+            .unwrap_or(0);
         for &log in &fetch.logs {
             pass.reached += 1;
             let state = self.availability(log, worker, partitions, env);
@@ -178,11 +188,13 @@ impl Logs {
                 (Ok(Availability::Isolated), None) => Ok(Leased {
                     available: 1,
                     is_isolated: true,
+                    worker_leased_at_ms,
                     ..Leased::default()
                 }),
                 (Ok(Availability::Ready(available) | Availability::Suspects(available)), None) => {
                     Ok(Leased {
                         available,
+                        worker_leased_at_ms,
                         ..Leased::default()
                     })
                 }
@@ -209,6 +221,10 @@ impl Logs {
                         continue;
                     };
                     self.changed.insert(log);
+                    if let Some(worker) = worker {
+                        self.leased_at_ms
+                            .insert(worker_slot(worker), env.now.wall.0);
+                    }
                     pass.leases += 1;
                     limits.bytes_max = limits
                         .bytes_max
@@ -243,6 +259,7 @@ impl Shares {
                 host: Host::new(settings.share.clone()),
                 changed: BTreeSet::new(),
                 claimants: BTreeMap::new(),
+                leased_at_ms: BTreeMap::new(),
             },
             fetches: ShareFetches::new(settings.fetches_waiting_max),
             memory: SharedLimit::new(settings.share.memory_bytes),

@@ -409,6 +409,7 @@ impl<'a> Selection<'a> {
             ranges,
             is_isolated,
             available: available(state, cx),
+            ..Leased::default()
         }
     }
 

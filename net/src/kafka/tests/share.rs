@@ -11,7 +11,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use crate::kafka::share_fetch::{PartitionKey, acknowledged_ranges, receipt_settlement};
-use crate::kafka::share_session::{ShareSession, UNACKNOWLEDGED_MAX};
+use crate::kafka::share_pace::{EarlyResponses, FetchSize};
+use crate::kafka::share_session::ShareSession;
 
 const KEY: PartitionKey = (TopicId([1; 16]), 0);
 
@@ -45,10 +46,10 @@ fn session_with_an_expired_delivery_drains_before_it_closes() {
     assert!(deliver(&mut session, 1, 0, 2));
     let renewed = session.take(KEY, 1..2).remove(0);
     session.on_settled(KEY, renewed, Some(1_000), Ok(Settled::Applied), at(500));
-    let state = |ms| (session.capacity(at(ms)), session.is_expired(at(ms)));
+    let state = |ms| (session.capacity(1_000, at(ms)), session.is_expired(at(ms)));
     assert_eq!(
         [999, 1_000, 1_500].map(state),
-        [(UNACKNOWLEDGED_MAX - 2, false), (0, false), (0, true)]
+        [(1, false), (0, false), (0, true)]
     );
 }
 
@@ -75,6 +76,39 @@ fn fetch_waits_briefly_while_messages_are_unacknowledged() {
     assert_eq!(
         [0, 10, 800].map(|ms| session.limit_wait(at(5_000), at(ms))),
         [1, 20, 900].map(at)
+    );
+}
+
+/// The sizes of successive fetches with a lease of 30 s, for a consumer that needs `time_ms` for a number of records.
+fn fetch_sizes(time_ms: impl Fn(u64) -> u64) -> Vec<u32> {
+    let mut size = FetchSize::default();
+    let fetch = |_| {
+        let count = size.limit(30_000).min(500);
+        size.on_delivered(count, 30_000, at(0));
+        size.on_acknowledged(count, at(time_ms(count.into())));
+        count
+    };
+    (0..40).map(fetch).collect()
+}
+
+#[test]
+fn fetch_size_follows_the_speed_of_the_consumer() {
+    assert_eq!(fetch_sizes(|count| count)[..3], [30, 240, 500]);
+    let slow = fetch_sizes(|count| 100 * count);
+    assert!(slow[1..].iter().all(|count| (75..170).contains(count)));
+    let slowest = fetch_sizes(|count| 5_000 * count);
+    assert!(slowest[1..].iter().all(|count| *count <= 3));
+    let parallel = fetch_sizes(|_| 10_000);
+    assert_eq!(parallel.last(), Some(&500));
+}
+
+#[test]
+fn early_responses_continue_only_while_the_member_gets_leases() {
+    let mut early = EarlyResponses::default();
+    assert!((1..100).all(|leased_at_ms| early.try_take(leased_at_ms, 1)));
+    assert_eq!(
+        [(); 5].map(|()| early.try_take(100, 1)),
+        [true, true, true, false, true]
     );
 }
 

@@ -32,6 +32,15 @@ impl AcknowledgementBatch {
     pub const RENEW: i8 = 4;
 }
 
+impl ShareFetchPartitionData {
+    /// The records are independent.
+    pub const UNORDERED: i8 = 0;
+    /// The records of each key are ordered, and those without a key are independent.
+    pub const KEY_ORDER: i8 = 1;
+    /// All records are ordered.
+    pub const PARTITION_ORDER: i8 = 2;
+}
+
 structures! {
     /// Acknowledges records and acquires new ones.
     ShareFetchRequest {
@@ -60,6 +69,8 @@ structures! {
         /// Where the group starts in topics that it has not read. As in ListOffsets, -2 is the earliest
         /// offset, -1 the latest, and other values are Unix times in milliseconds.
         start_timestamp: i64 [0..] tag [10003] default [START_TIMESTAMP_UNSET];
+        /// The most consecutive records of one ordered key, with `use_receipts`. 0 means 1.
+        max_run_length: i32 [0..] tag [10004];
     }
 
     /// The partitions of one topic.
@@ -125,6 +136,8 @@ structures! {
         available: i32 [0..] tag [10001];
         /// The record's previous lease expired, so it may have crashed its worker. With `use_receipts`.
         is_isolated: bool [0..] tag [10002];
+        /// Which of the acquired records must be processed in order, with `use_receipts`.
+        order: i8 [0..] tag [10003];
     }
 
     /// An inclusive range of offsets that is leased to the member.

@@ -45,8 +45,12 @@ impl ClientLibrary {
     /// Whether a rejected publish to a topic of this size should name the leader (KIP-951). librdkafka backs off even after a
     /// hint, and skips the refresh that would spare the other moved partitions the same delay.
     pub fn benefits_from_hint(&self, partitions: usize) -> bool {
-        let is_librdkafka = self.default_hash.get() == Some(KeyHash::Crc32);
-        !is_librdkafka || partitions < MANY_PARTITIONS
+        !self.is_librdkafka() || partitions < MANY_PARTITIONS
+    }
+
+    /// Whether the library is librdkafka or one of its bindings.
+    pub fn is_librdkafka(&self) -> bool {
+        self.default_hash.get() == Some(KeyHash::Crc32)
     }
 
     /// Whether to make a producer that has missed a cutover refresh its metadata now. Clients do that after

@@ -104,6 +104,7 @@ pub(crate) async fn fetch_leased(
             session: None,
             is_combined: false,
             messages_extra: 0,
+            run_max: request.run_max,
         },
         worker: request.worker,
         wait_until,

@@ -3,6 +3,7 @@
 //! Invariant: a request that exceeds a quota acquires no records, but its acknowledgments are applied.
 
 pub mod acknowledge;
+mod elsewhere;
 pub mod offsets;
 pub mod sessions;
 
@@ -14,17 +15,19 @@ use bytes::Bytes;
 use corelog_engine::ids::PartitionId;
 use corelog_engine::limits::FETCH_WAIT_MS_MAX;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::share::{Receipt, ShareFetched, SubscriptionKind, WorkerId};
+use corelog_engine::share::{Contract, Receipt, ShareFetched, SubscriptionKind, WorkerId};
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::kafka::share_fetch::{
     PartitionKey, ShareFetchBuilder, has_acknowledgments, lease_request, requested_partitions,
     start_position,
 };
+use corelog_net::kafka::share_pace::EarlyResponses;
 use corelog_net::kafka::{TopicKey, error_code};
 use corelog_runtime::sleep;
 use corelog_runtime::tenants::consume_budget;
 use corelog_wire::{
-    SHARE_SESSION_CLOSE, SHARE_SESSION_OPEN, ShareFetchRequest, ShareFetchResponse,
+    SHARE_SESSION_CLOSE, SHARE_SESSION_OPEN, ShareFetchPartitionData, ShareFetchRequest,
+    ShareFetchResponse,
 };
 use futures_lite::future::zip;
 
@@ -143,10 +146,12 @@ impl Fetch<'_> {
                 return Err(session_error(call, Rejection::ShareSessionNotFound));
             }
             self.find_logs(session.state.partitions()).await?;
+            session.take_over(&mut self.logs).await;
         }
         let lease_ms = self.parameters.lease.lease_ms;
         let plan = SettlementPlan::new(
             call,
+            &request.group_id,
             &mut session.state,
             &request.topics,
             request.is_renew_ack.then_some(lease_ms),
@@ -156,19 +161,30 @@ impl Fetch<'_> {
         let ShareFetchParameters {
             lease, wait_until, ..
         } = &mut self.parameters;
-        let capacity = if has_memory {
-            session.state.capacity(now())
+        let capacity = if has_memory && !call.shard.is_leaving() {
+            session.state.capacity(lease_ms, now())
         } else {
             0
         };
         lease.session = Some(session.id);
+        lease.run_max = call.service.group_settings().run_max(&request.group_id);
         lease.messages_max = lease.messages_max.min(capacity);
         if request.share_acquire_mode == ACQUIRE_BATCH_OPTIMIZED {
             lease.messages_extra = (lease.messages_max / 4).min(capacity - lease.messages_max);
         }
         *wait_until = session.state.limit_wait(*wait_until, now());
+        // librdkafka always asks one broker at a time, and the Java client does with a record limit.
+        let asks_in_turn = self.sessions.library.is_librdkafka()
+            || request.share_acquire_mode != ACQUIRE_BATCH_OPTIMIZED;
+        let early = asks_in_turn.then_some(&mut session.early_responses);
         // The settlements are enqueued first, so the same commit can lease their successors.
-        let leasing = async { if acquires { self.lease().await } else { None } };
+        let leasing = async {
+            if acquires {
+                self.lease(early).await
+            } else {
+                None
+            }
+        };
         let (acknowledged, leases) = zip(plan.settle(call, &mut session.state), leasing).await;
         self.response.add_acknowledged(acknowledged);
         if let Some(leases) = leases {
@@ -179,12 +195,18 @@ impl Fetch<'_> {
                     fetched.result.as_ref().ok()?,
                 ))
             });
-            if session
-                .state
-                .deliver(&Vec::from_iter(leased), lease_ms, now())
-            {
+            let leased = Vec::from_iter(leased);
+            // A handover may have begun during the wait.
+            let is_led = !call.shard.is_leaving()
+                && leased
+                    .iter()
+                    .all(|(key, ..)| led_partition(call, *key).is_ok());
+            if is_led && session.state.deliver(&leased, lease_ms, now()) {
                 self.add_results(leases.deliver());
             }
+        }
+        if self.response.has_errors() && session.is_handing_over() {
+            self.response.remove_redirects();
         }
         self.sessions.finish(session, epoch).await;
         Ok(())
@@ -194,7 +216,7 @@ impl Fetch<'_> {
         let partitions = requested_partitions(&self.request.topics).map(|(key, _)| key);
         self.find_logs(&partitions.collect()).await?;
         if !self.request.probe {
-            let leases = self.lease().await;
+            let leases = self.lease(None).await;
             self.add_results(leases.map(Leases::deliver).unwrap_or_default());
         } else if self.logs.is_empty() {
             self.back_off().await;
@@ -281,19 +303,19 @@ impl Fetch<'_> {
         Ok(())
     }
 
-    /// Returns `None` if the client is throttled or disconnected, or if memory is exhausted.
-    async fn lease(&mut self) -> Option<Leases> {
+    /// Returns `None` if the client is throttled or disconnected, or if memory is exhausted. With `early`, it also does
+    /// if only other brokers have messages.
+    async fn lease(&mut self, early: Option<&mut EarlyResponses>) -> Option<Leases> {
         let logs = Vec::from_iter(self.logs.keys().copied());
         let mut leases = None;
         if !logs.is_empty() && self.parameters.lease.messages_max > 0 {
-            (leases, self.reservation) = self
-                .call
-                .service
-                .share_fetcher()
-                .fetch(&logs, &self.parameters)
-                .await
-                .ok()
-                .unzip();
+            let fetcher = self.call.service.share_fetcher();
+            let fetched = match early {
+                // Boxing keeps the state of three fetches out of every request's future.
+                Some(early) => Box::pin(self.lease_or_yield(&logs, early)).await?,
+                None => fetcher.fetch(&logs, &self.parameters).await,
+            };
+            (leases, self.reservation) = fetched.ok().unzip();
         }
         if leases.as_ref().is_none_or(|leases| leases.bytes() == 0) {
             self.back_off().await;
@@ -338,7 +360,9 @@ impl Fetch<'_> {
                             offset: WHOLE_LEASE,
                             lease: leased.lease,
                         });
-                        self.response.partition(key).receipt = Bytes::copy_from_slice(&receipt);
+                        let data = self.response.partition(key);
+                        data.receipt = Bytes::copy_from_slice(&receipt);
+                        data.order = order(self.call, key);
                     }
                     self.response
                         .add_records(key, leased, use_receipts || probe);
@@ -346,6 +370,21 @@ impl Fetch<'_> {
                 Err(rejection) => self.response.add_error(key, rejection.into(), None),
             }
         }
+    }
+}
+
+/// The order of a source partition's messages, as the native client receives it.
+fn order(call: &Call, (topic, _): PartitionKey) -> i8 {
+    let contract = call
+        .shard
+        .image(|image| Some(image.topic(topic)?.settings.contract()));
+    match contract {
+        Some(Contract::DeadLetter | Contract::ConvergeByVersion) => {
+            ShareFetchPartitionData::UNORDERED
+        }
+        Some(Contract::PauseKey) => ShareFetchPartitionData::KEY_ORDER,
+        // The strictest order is also safe for a topic that has just been deleted.
+        Some(Contract::PausePartition) | None => ShareFetchPartitionData::PARTITION_ORDER,
     }
 }
 
@@ -358,9 +397,12 @@ pub(crate) fn led_partition(
         .service
         .partitions()
         .find_for(TopicAccess::Read, topic, index)?;
+    leads(call, id).then_some(id).ok_or(Rejection::NotLeader)
+}
+
+fn leads(call: &Call, id: PartitionId) -> bool {
     let leader = call
         .service
         .catalog(|catalog| Some(catalog.placement().partition(id)?.leader));
-    let is_leader = leader == Some(call.shard.settings().broker) && call.service.serves(id);
-    is_leader.then_some(id).ok_or(Rejection::NotLeader)
+    leader == Some(call.shard.settings().broker) && call.service.serves(id)
 }

@@ -8,7 +8,7 @@ use corelog_engine::controller::evacuation_targets;
 use corelog_engine::ids::{BrokerId, PartitionId};
 use corelog_engine::metadata::{Broker, Image, MetadataRecord};
 use corelog_engine::time::Monotonic;
-use corelog_runtime::channel::reply;
+use corelog_runtime::channel::{Reply, reply};
 use corelog_runtime::clock::{self, Stopwatch};
 use tokio::time::{sleep, timeout};
 
@@ -40,6 +40,8 @@ impl Support {
             let announced = timeout(CONTROLLER_TIMEOUT, self.announce_stop()).await;
             announced.map_err(|_| "no controller responds")?;
             self.wait_for_successors().await?;
+            let remaining = limit.saturating_sub(started_at.elapsed() + CLIENTS_TIMEOUT);
+            self.wait_for_share_sessions(remaining).await;
             let _ = timeout(CLIENTS_TIMEOUT, self.wait_for_clients()).await;
             // A topic may have been created, or an earlier transfer completed, in the meantime.
             self.wait_for_successors().await
@@ -119,12 +121,33 @@ impl Support {
         Ok(())
     }
 
+    /// A Kafka share consumer can acknowledge or renew its records only on the connection that delivered them.
+    async fn wait_for_share_sessions(&self, limit: Duration) {
+        let started_at = Stopwatch::start();
+        while self.has_running_peer() {
+            let counts = self.ask_cores(ToCore::BusyShareSessions).await;
+            let sessions: usize = counts.into_iter().sum();
+            if sessions == 0 {
+                return;
+            }
+            if started_at.elapsed() >= limit {
+                tracing::warn!(
+                    sessions,
+                    "share consumers have not acknowledged their records, which will be delivered again; raise shutdown_handover_ms if their jobs take longer"
+                );
+                return;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
     async fn wait_for_clients(&self) {
         let mut needed_at = clock::monotonic();
         // If all brokers stop, this also lets the others learn so before the controller exits.
         loop {
             sleep(2 * POLL_INTERVAL).await;
-            needed_at = needed_at.max(self.last_needed_at().await);
+            let times = self.ask_cores(ToCore::LastNeeded).await;
+            needed_at = times.into_iter().fold(needed_at, Monotonic::max);
             if clock::monotonic().ms_since(needed_at) >= CLIENTS_QUIET_MS
                 || !self.has_running_peer()
             {
@@ -133,15 +156,16 @@ impl Support {
         }
     }
 
-    async fn last_needed_at(&self) -> Monotonic {
-        let mut latest = Monotonic::default();
+    /// The responses of the cores that are still running.
+    async fn ask_cores<T: Send + 'static>(&self, query: fn(Reply<T>) -> ToCore) -> Vec<T> {
+        let mut responses = Vec::new();
         for core in &self.cores {
             let (sender, receiver) = reply();
-            if core.send(ToCore::LastNeeded(sender)).await.is_ok() {
-                latest = latest.max(receiver.await.unwrap_or_default());
+            if core.send(query(sender)).await.is_ok() {
+                responses.extend(receiver.await);
             }
         }
-        latest
+        responses
     }
 }
 

@@ -268,7 +268,7 @@ fn each_receipt_has_its_own_result() {
 }
 
 #[test]
-fn former_leader_redirects_fetches_and_accepts_acknowledgments() {
+fn former_leader_redirects_a_session_only_after_its_acknowledgments() {
     let fixture = Fixture::zones();
     let [mut member, _] = members(&fixture, "jobs", "partition");
     assert_eq!(member.acquire(1), [(0, 1)]);
@@ -278,10 +278,13 @@ fn former_leader_redirects_fetches_and_accepts_acknowledgments() {
         .iter()
         .position(|address| *address != leader)
         .unwrap();
-    let change =
-        json!({ "change": "move_leader", "topic": "jobs", "partition": 0, "to": next + 1 });
-    wait::until("the leader moves", || {
-        fixture.request("POST", "/v1/cluster/changes", &change).0 == 204
+    fixture.cluster.move_leader("jobs", 0, next);
+    let mut successor = Member::new(fixture.cluster.brokers[next].kafka().unwrap(), "jobs");
+    assert_eq!(acquired(&partition(successor.fetch(1, &[]))), []);
+    // A client discards its acknowledgments once it knows the new leader.
+    assert_eq!(partition(member.fetch(1, &[])).error_code, ErrorCode::NONE);
+    wait::until("the record is acknowledged", || {
+        member.acknowledge(&[range(0, 0, &[ACCEPT])]).is_none()
     });
     let response = wait::for_value("a leader hint", || {
         Some(member.fetch(1, &[])).filter(|response| !response.node_endpoints.is_empty())
@@ -292,13 +295,119 @@ fn former_leader_redirects_fetches_and_accepts_acknowledgments() {
         (data.error_code, data.current_leader.leader_id),
         (ErrorCode::NOT_LEADER_OR_FOLLOWER, next as i32 + 1)
     );
-
-    let mut successor = Member::new(fixture.cluster.brokers[next].kafka().unwrap(), "jobs");
-    assert_eq!(acquired(&partition(successor.fetch(1, &[]))), []);
-    wait::until("the record is acknowledged", || {
-        member.acknowledge(&[range(0, 0, &[ACCEPT])]).is_none()
-    });
     assert_eq!(successor.acquire(1), [(1, 1)]);
+}
+
+/// A member on a new connection to the broker at `index`, which takes it for librdkafka.
+fn librdkafka(fixture: &Fixture, index: usize, name: &'static str) -> Member {
+    let mut member = Member::new(fixture.cluster.brokers[index].kafka().unwrap(), name);
+    let identify = ApiVersionsRequest {
+        client_software_name: "librdkafka".into(),
+        client_software_version: "1".into(),
+    };
+    member.connection.request(&identify, 3).unwrap();
+    member
+}
+
+#[test]
+fn new_leader_ends_the_leases_that_librdkafka_has_abandoned() {
+    let fixture = Fixture::zones();
+    members(&fixture, "jobs", "partition");
+    fixture.cluster.move_leader("jobs", 0, 0);
+    let mut member = librdkafka(&fixture, 0, "jobs");
+    assert_eq!(member.acquire(1), [(0, 1)]);
+    fixture.cluster.move_leader("jobs", 0, 1);
+
+    let mut other = librdkafka(&fixture, 1, "jobs");
+    let request = ShareFetchRequest {
+        member_id: "other".into(),
+        ..other.fetch_request(1, &[])
+    };
+    assert_eq!(acquired(&partition(other.call(&request))), []);
+    let mut moved = librdkafka(&fixture, 1, "jobs");
+    assert_eq!(moved.acquire(1), [(0, 2)]);
+    assert_eq!(acquired(&partition(moved.fetch(1, &[]))), []);
+    assert_eq!(
+        moved.acknowledge(&[range(0, 0, &[ACCEPT])]),
+        ErrorCode::NONE
+    );
+}
+
+#[test]
+fn stopping_broker_waits_for_a_consumer_that_renews() {
+    let mut fixture = Fixture::zones();
+    members(&fixture, "jobs", "partition");
+    fixture.cluster.wait_fully_replicated();
+    fixture.cluster.move_leader("jobs", 0, 1);
+    let mut member = Member::new(fixture.cluster.brokers[1].kafka().unwrap(), "jobs");
+    assert_eq!(member.acquire(1), [(0, 1)]);
+    let addresses = fixture.cluster.addresses();
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            wait::until("the leader moves", || {
+                zones::leader(&addresses, "jobs", 0).is_some_and(|leader| leader != addresses[1])
+            });
+            // Without the session, the broker would exit after half a second.
+            for _ in 0..10 {
+                std::thread::sleep(std::time::Duration::from_millis(150));
+                let code = member.acknowledge(&[range(0, 0, &[AcknowledgementBatch::RENEW])]);
+                assert!(code.is_none() || code.is_retriable(), "{code}");
+            }
+            wait::until("the record is acknowledged", || {
+                member.acknowledge(&[range(0, 0, &[ACCEPT])]).is_none()
+            });
+        });
+        fixture.cluster.brokers[1].hand_over();
+        fixture.cluster.brokers[1].restart();
+    });
+    assert_eq!(fixture.lease("jobs", "jobs", 1)[0]["offset"], 1);
+}
+
+#[test]
+fn long_poll_ends_while_another_broker_has_messages_for_the_member() {
+    let fixture = Fixture::zones();
+    fixture.create_topic("jobs", 2, json!({}));
+    fixture.cluster.spread_leaders("jobs", 2);
+    let mut member = librdkafka(&fixture, 0, "jobs");
+    let mut fetch = |max_wait_ms| {
+        let request = ShareFetchRequest {
+            max_wait_ms,
+            ..member.fetch_request(1, &[])
+        };
+        member.epoch += 1;
+        acquired(&partition(member.call(&request)))
+    };
+    assert_eq!(fetch(200), []);
+    fixture.publish_json("jobs", json!([{ "partition": 1, "payload": "elsewhere" }]));
+    // This wait is longer than the connection's timeout.
+    assert_eq!(fetch(i32::MAX), []);
+
+    // The member's own partitions come first.
+    fixture.publish_json("jobs", json!([{ "partition": 0, "payload": "here" }]));
+    assert_eq!(member.acquire(1), [(0, 1)]);
+}
+
+#[test]
+fn fetches_shrink_after_a_slow_batch_and_grow_after_a_fast_one() {
+    let fixture = Fixture::standalone();
+    let [mut member, _] = members(&fixture, "jobs", "none");
+    member.publish(500);
+    set_lease(&fixture, "jobs", 40_000);
+    let mut process = |seconds| {
+        let records = wait::for_value("records are acquired", || {
+            Some(acquired(&partition(member.fetch(500, &[])))).filter(|all| !all.is_empty())
+        });
+        let duration = std::time::Duration::from_secs(seconds);
+        fixture.cluster.clock.advance(duration);
+        let all = range(records[0].0, records[records.len() - 1].0, &[ACCEPT]);
+        assert_eq!(member.acknowledge(&[all]), ErrorCode::NONE);
+        records.len()
+    };
+    let sizes = [30, 0, 0].map(&mut process);
+    assert!(
+        sizes[0] == 40 && sizes[1] <= 13 && sizes[2] > sizes[1],
+        "{sizes:?}"
+    );
 }
 
 #[test]

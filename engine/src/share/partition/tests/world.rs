@@ -196,6 +196,7 @@ impl World {
                 session: None,
                 is_combined: false,
                 messages_extra: 0,
+                run_max: 1,
             },
             recipient: Recipient::default(),
             batch_options: BatchOptions {

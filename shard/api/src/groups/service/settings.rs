@@ -37,6 +37,11 @@ impl GroupSettings<'_> {
         self.with_config(group, GroupConfig::lease_ms)
     }
 
+    /// The most consecutive messages of one ordered key that a Kafka share consumer acquires at once.
+    pub fn run_max(self, group: &str) -> u32 {
+        self.with_config(group, GroupConfig::run_max)
+    }
+
     /// Shortens a lease to the `corelog.lease.max.ms` of the group or the topic, as the retry logs do.
     pub fn limit_lease_ms(self, group: &str, source: TopicId, lease_ms: u32) -> u32 {
         let of_topic = || {

@@ -105,7 +105,7 @@ pub(super) async fn serve(
         service,
         sessions: Rc::new(FetchSessions::new(Rc::clone(shard))),
         watcher: OnceCell::new(),
-        share_sessions: Rc::default(),
+        share_sessions: Rc::new(ShareSessions::new(Rc::clone(&library))),
         fetch_rotation: Cell::new(0),
         producer_order: RefCell::default(),
         library,

@@ -86,7 +86,8 @@ async fn respond(
     }
     let mut session = sessions.begin(call, group, &request.member_id, epoch)?;
     let renewal_ms = request.is_renew_ack.then_some(lease_ms);
-    let plan = SettlementPlan::new(call, &mut session.state, &request.topics, renewal_ms).await;
+    let plan =
+        SettlementPlan::new(call, group, &mut session.state, &request.topics, renewal_ms).await;
     let acknowledged = plan.settle(call, &mut session.state).await;
     sessions.finish(session, epoch).await;
     Ok(acknowledged.finish(lease_ms))
@@ -111,11 +112,14 @@ impl SettlementPlan {
     /// request may renew.
     pub async fn new(
         call: &Call,
+        group: &str,
         session: &mut ShareSession,
         topics: &[ShareRequestTopic],
         renewal_ms: Option<u32>,
     ) -> Self {
         let mut plan = Self::default();
+        // A range fails as a whole, and a failure in a run may have returned some of its records.
+        let is_split = call.service.group_settings().run_max(group) > 1;
         for (key @ (topic, index), batches) in requested_partitions(topics) {
             consume_budget().await;
             let mut take = || -> Result<(), DetailedRejection> {
@@ -127,11 +131,16 @@ impl SettlementPlan {
                     let mut missing = offsets.end - offsets.start;
                     for delivery in session.take(key, offsets) {
                         missing -= u64::from(delivery.count());
-                        plan.deliveries.push(PlannedSettlement {
+                        let planned = |delivery| PlannedSettlement {
                             key,
                             delivery,
                             outcome: outcome.clone(),
-                        });
+                        };
+                        if is_split {
+                            plan.deliveries.extend(delivery.split().map(planned));
+                        } else {
+                            plan.deliveries.push(planned(delivery));
+                        }
                     }
                     if missing > 0 {
                         result = Err(Rejection::StaleReceipt);

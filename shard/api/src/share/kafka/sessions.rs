@@ -1,18 +1,24 @@
 //! The share sessions of one connection (KIP-932).
 //!
 //! Invariants:
-//! 1. A session belongs to one connection, and therefore to one principal. Knowing a member id gives no
-//!    access to that member's deliveries.
+//! 1. A session belongs to one connection, and therefore to one principal. Knowing a member id gives another
+//!    principal no access to that member's deliveries.
 //! 2. A request removes its session from the table and puts it back when it completes. Requests with a
 //!    session run one at a time, at the head of the response queue.
 //! 3. A session that is dropped reports a disconnect to the retry logs of its deliveries.
+//! 4. The core counts each session that held a running lease after its last request. A controlled shutdown waits for them.
 
 use std::cell::{Cell, RefCell};
-use std::mem::take;
+use std::collections::{BTreeMap, BTreeSet};
+use std::mem::{replace, take};
+use std::rc::Rc;
 
+use corelog_engine::ids::PartitionId;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::share::{EndSession, SessionEnd, SessionId};
 use corelog_net::kafka::group_heartbeats::SHARE_MEMBER_ID_BYTES_MAX;
+use corelog_net::kafka::share_fetch::PartitionKey;
+use corelog_net::kafka::share_pace::EarlyResponses;
 use corelog_net::kafka::share_session::ShareSession;
 use corelog_runtime::spawn_local;
 use corelog_wire::{SHARE_SESSION_CLOSE, SHARE_SESSION_OPEN};
@@ -20,6 +26,7 @@ use corelog_wire::{SHARE_SESSION_CLOSE, SHARE_SESSION_OPEN};
 use super::led_partition;
 use crate::counters::AdmissionRejection;
 use crate::kafka::call::Call;
+use crate::kafka::client_library::ClientLibrary;
 use crate::randomness::random_id;
 use crate::reservation::{Pool, Reservation};
 
@@ -32,6 +39,11 @@ pub(crate) struct OpenSession {
     pub id: SessionId,
     /// The partitions and deliveries.
     pub state: ShareSession,
+    /// Limits the fetches that end early for messages on other brokers.
+    pub early_responses: EarlyResponses,
+    /// The partitions whose earlier leases need no takeover, or `None` if the client may still be processing those.
+    taken_over: Option<BTreeSet<PartitionKey>>,
+    is_busy: bool,
     group: String,
     member: String,
     /// The request that opened the session.
@@ -44,7 +56,11 @@ impl OpenSession {
     pub fn reserve(&mut self) -> bool {
         let shard = &self.call.shard;
         let pool = Pool::FetchSessions;
-        let bytes = self.state.memory_bytes() + self.group.len() + self.member.len();
+        let taken_over = self.taken_over.as_ref().map_or(0, BTreeSet::len);
+        let bytes = self.state.memory_bytes()
+            + 2 * taken_over * size_of::<PartitionKey>()
+            + self.group.len()
+            + self.member.len();
         self.reservation = None;
         let reserved = Reservation::try_new(&shard.pools, pool, bytes);
         let fits = reserved.is_some();
@@ -53,10 +69,59 @@ impl OpenSession {
         fits
     }
 
+    /// Ends the leases that the member obtained in other sessions, in those of `logs` that are new to this one. Removes the logs
+    /// in which that fails, because a late request would end the leases of this session.
+    ///
+    /// librdkafka discards the acknowledgments for a former leader or a lost connection. It fetches only when it has no
+    /// records left to process, so their keys need not wait for the leases to expire.
+    pub async fn take_over(&mut self, logs: &mut BTreeMap<PartitionId, PartitionKey>) {
+        let Some(taken_over) = &mut self.taken_over else {
+            return;
+        };
+        // The request may acknowledge the session's own deliveries.
+        taken_over.extend(self.state.logs().into_keys());
+        taken_over.retain(|key| self.state.partitions().contains(key));
+        let added = logs.iter().filter(|(_, key)| !taken_over.contains(*key));
+        let added = Vec::from_iter(added.map(|(log, key)| (*log, *key)));
+        let id = self.id;
+        let operations = added
+            .iter()
+            .map(|(log, _)| (*log, EndSession(id, SessionEnd::Closed)));
+        let results = self.call.service.share_groups().call_each(operations).await;
+        for ((log, key), result) in added.into_iter().zip(results) {
+            if result.is_ok() {
+                taken_over.insert(key);
+            } else {
+                logs.remove(&log);
+            }
+        }
+    }
+
+    /// Whether the client holds records whose partition has moved or is about to. It would discard their acknowledgments
+    /// and renewals once it learned of the new leader.
+    pub fn is_handing_over(&self) -> bool {
+        let shard = &self.call.shard;
+        let held = self.state.held_partitions(shard.now().monotonic);
+        held.into_iter().any(|key| {
+            shard.is_leaving() || led_partition(&self.call, key) == Err(Rejection::NotLeader)
+        })
+    }
+
+    fn set_busy(&mut self, is_busy: bool) {
+        let was_busy = replace(&mut self.is_busy, is_busy);
+        let sessions = &self.call.shard.busy_share_sessions;
+        sessions.update(|count| count + usize::from(is_busy) - usize::from(was_busy));
+    }
+
     /// Ends the leases. Those that cannot be reached expire instead.
     fn end(&mut self, is_closed: bool) -> Option<impl Future<Output = ()> + use<>> {
         let state = take(&mut self.state);
-        let operations = Vec::from_iter(state.logs().into_iter().map(|(key, log)| {
+        let mut logs = state.logs();
+        if self.taken_over.is_some() {
+            // The member's session on the new leader has the same id, and may hold leases of its own.
+            logs.retain(|key, _| led_partition(&self.call, *key).is_ok());
+        }
+        let operations = Vec::from_iter(logs.into_iter().map(|(key, log)| {
             // The Java client also closes a session whose partitions have moved, while the application
             // is still processing their records.
             let is_finished = is_closed
@@ -78,6 +143,7 @@ impl OpenSession {
 
 impl Drop for OpenSession {
     fn drop(&mut self) {
+        self.set_busy(false);
         if !self.call.shard.is_stopping()
             && let Some(ending) = self.end(false)
         {
@@ -87,14 +153,22 @@ impl Drop for OpenSession {
 }
 
 /// The sessions of one connection.
-#[derive(Default)]
 pub(crate) struct ShareSessions {
+    pub library: Rc<ClientLibrary>,
     open: RefCell<Vec<OpenSession>>,
     /// The client has stopped sending, so it could not acknowledge further messages.
     pub is_disconnected: Cell<bool>,
 }
 
 impl ShareSessions {
+    pub fn new(library: Rc<ClientLibrary>) -> Self {
+        Self {
+            library,
+            open: RefCell::default(),
+            is_disconnected: Cell::new(false),
+        }
+    }
+
     /// Opens or continues a session for one request. Opening replaces the member's previous session.
     pub fn begin(
         &self,
@@ -116,9 +190,18 @@ impl ShareSessions {
             |session: &OpenSession| session.group == group && session.member == member;
         if epoch == SHARE_SESSION_OPEN {
             open.retain(|session| !is_requested(session));
+            let takes_over = self.library.is_librdkafka();
+            let id = if takes_over {
+                SessionId::of_member(&call.service.principal().name, member)
+            } else {
+                SessionId(u128::from_be_bytes(random_id()) as u64)
+            };
             let mut session = OpenSession {
-                id: SessionId(u128::from_be_bytes(random_id()) as u64),
+                id,
                 state: ShareSession::default(),
+                early_responses: EarlyResponses::default(),
+                taken_over: takes_over.then(BTreeSet::new),
+                is_busy: false,
                 group: group.to_owned(),
                 member: member.to_owned(),
                 call: call.clone(),
@@ -143,6 +226,8 @@ impl ShareSessions {
     pub async fn finish(&self, mut session: OpenSession, epoch: i32) {
         if epoch != SHARE_SESSION_CLOSE {
             session.reserve();
+            let now = session.call.shard.now().monotonic;
+            session.set_busy(!session.state.held_partitions(now).is_empty());
             self.open.borrow_mut().push(session);
         } else if let Some(ending) = session.end(true) {
             ending.await;

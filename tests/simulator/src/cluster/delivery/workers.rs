@@ -187,6 +187,7 @@ impl World {
         let worker = self.worker(client);
         let lease = LeaseRequest {
             messages_extra: if worker.uses_sessions { 2 } else { 0 },
+            run_max: 1,
             session: worker
                 .uses_sessions
                 .then(|| *worker.session.get_or_insert(new_session)),

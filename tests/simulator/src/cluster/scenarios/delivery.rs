@@ -252,6 +252,7 @@ impl Queue {
                 session: None,
                 is_combined: false,
                 messages_extra: 0,
+                run_max: 1,
             }),
             worker,
             wait_until: Monotonic(500_000),
