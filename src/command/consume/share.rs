@@ -52,6 +52,10 @@ pub struct ShareArguments {
     /// group's setting.
     #[arg(long, value_name = "DURATION", requires = "share", value_parser = parse_lease_ms)]
     lease: Option<u32>,
+    /// The most consecutive messages of an ordered key to lease together. They are still processed one at a
+    /// time. Defaults to 4096; with 1, a crash repeats at most one message of each key.
+    #[arg(long, value_name = "N", requires = "share", value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    max_run_length: Option<u16>,
     /// Exit after no message has been available for this long, such as 5s.
     #[arg(long, value_name = "DURATION", requires = "share", conflicts_with = "exit_at_end", value_parser = parse_duration_ms)]
     exit_when_idle: Option<u64>,
@@ -74,12 +78,15 @@ fn settings(arguments: &ConsumeArguments, group: &str) -> Result<ShareSettings, 
         Some(Position::At(start)) => Some(start),
         None => None,
     };
+    let defaults = ShareSettings::new(group, &[arguments.topic()]);
+    let run_length_max = arguments.share.max_run_length;
     Ok(ShareSettings {
         start,
+        run_length_max: run_length_max.unwrap_or(defaults.run_length_max),
         lease_ms: arguments.share.lease,
         metadata_max_age_ms: METADATA_MAX_AGE_MS,
         load_payloads: false,
-        ..ShareSettings::new(group, &[arguments.topic()])
+        ..defaults
     })
 }
 

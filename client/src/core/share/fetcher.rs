@@ -5,11 +5,12 @@
 //! all leaders.
 //!
 //! Invariants:
-//! 1. A fetch requests only the capacity that buffered messages and other fetches leave.
+//! 1. A fetch requests only the capacity that buffered messages and other fetches leave, plus the prefetch.
 //! 2. A response yields no more messages than requested, and only records that it leased.
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use corelog_batch::{BatchError, batches, decompress, records, verify_stored_batch};
 use corelog_wire::{
     AcquiredRecords, ErrorCode, START_TIMESTAMP_UNSET, ShareFetchPartitionData, ShareFetchRequest,
@@ -17,7 +18,8 @@ use corelog_wire::{
 };
 
 use super::leases::Grant;
-use super::{Leases, Message, Nack, ShareSettings, push_partition};
+use super::runs::{Lookahead, Runs, Undelivered};
+use super::{DeliveryId, Leases, Message, Nack, Settlement, ShareSettings, push_partition};
 use crate::core::{Metadata, StartAt};
 
 /// How long a broker holds a probe.
@@ -26,6 +28,8 @@ pub(crate) const PROBE_WAIT_MS: u64 = 500;
 const EMPTY_PROBE_INTERVAL_MS: u64 = 50;
 /// Maximum number of messages in one fetch.
 const MESSAGES_MAX: usize = 10_000;
+/// A message that is not delivered within this time after its arrival, or within a third of its lease, is returned.
+const UNDELIVERED_MS_MAX: u64 = 1_000;
 
 /// A fetch or probe in flight.
 #[derive(Debug)]
@@ -70,7 +74,14 @@ pub(crate) struct Fetcher {
     next_broker: i32,
     /// The number of messages that the fetches in flight may return.
     requested: usize,
-    buffered: VecDeque<Message>,
+    /// The messages that can be delivered now.
+    buffered: VecDeque<Undelivered>,
+    runs: Runs,
+    lookahead: Lookahead,
+    /// Whether the latest messages came from an ordered topic.
+    is_ordered: bool,
+    /// The number of messages that may be leased beyond the caller's capacity.
+    prefetch: usize,
     /// When [`Self::return_expired`] last gave back a message, unless one has been delivered since.
     returned_at_ms: Option<u64>,
 }
@@ -86,6 +97,10 @@ impl Fetcher {
             next_broker: 0,
             requested: 0,
             buffered: VecDeque::new(),
+            runs: Runs::default(),
+            lookahead: Lookahead::default(),
+            is_ordered: false,
+            prefetch: 0,
             returned_at_ms: None,
         }
     }
@@ -150,22 +165,71 @@ impl Fetcher {
     }
 
     /// Removes the next buffered message whose lease is still held.
-    pub fn next_message(&mut self, leases: &Leases) -> Option<Message> {
-        let message = std::iter::from_fn(|| self.buffered.pop_front())
-            .find(|message| leases.contains(message.delivery))?;
+    pub fn next_message(&mut self, leases: &mut Leases, now_ms: u64) -> Option<Message> {
+        let next = std::iter::from_fn(|| self.buffered.pop_front())
+            .find(|next| leases.start(next.message.delivery, now_ms))?;
         self.returned_at_ms = None;
-        Some(message)
+        Some(next.message)
     }
 
-    /// Gives back the buffered messages whose leases have expired here. After a slow fetch, they are still valid on the broker,
-    /// where their expiry would count as an attempt.
-    pub fn return_expired(&mut self, leases: &mut Leases, now_ms: u64) {
-        let count = self.buffered.len();
-        self.buffered
-            .retain(|message| !leases.return_if_expired(message.delivery, now_ms));
-        if self.buffered.len() < count {
-            self.returned_at_ms = Some(now_ms);
+    pub fn has_buffered(&self) -> bool {
+        !self.buffered.is_empty()
+    }
+
+    /// The number of ordered messages that are worth leasing in advance for one handler.
+    pub fn lookahead(&self) -> usize {
+        if self.is_ordered {
+            self.lookahead.messages()
+        } else {
+            0
         }
+    }
+
+    pub fn set_prefetch(&mut self, messages: usize) {
+        self.prefetch = messages;
+    }
+
+    /// Queues the settlement of a delivered message, as [`Leases::settle`] does. An acknowledgment continues its run.
+    pub fn settle(
+        &mut self,
+        leases: &mut Leases,
+        id: DeliveryId,
+        settlement: Settlement,
+        now_ms: u64,
+        deadline_ms: u64,
+    ) {
+        let Some(started_at_ms) = leases.started_at_ms(id) else {
+            return;
+        };
+        let successors_max = self.settings.run_length_max.saturating_sub(1);
+        self.lookahead
+            .on_processed(now_ms.saturating_sub(started_at_ms), successors_max.into());
+        let is_ack = settlement.is_ok();
+        leases.settle(id, settlement, deadline_ms);
+        if is_ack {
+            self.buffered.extend(self.runs.advance(id, leases));
+        } else if self.runs.remove(id) {
+            self.lookahead.on_run_failed();
+        }
+    }
+
+    /// Gives back the messages that have waited for too long or cannot be delivered, and ends the expired leases.
+    pub fn expire(&mut self, leases: &mut Leases, now_ms: u64) {
+        self.buffered.retain(|buffered| {
+            if now_ms < buffered.return_at_ms {
+                return true;
+            }
+            let id = buffered.message.delivery;
+            // After a slow fetch, the lease is still valid on the broker, where its expiry would count as an attempt.
+            if leases.return_if_expired(id, now_ms) {
+                self.returned_at_ms = Some(now_ms);
+            } else {
+                leases.settle(id, Err(Nack::unprocessed()), 0);
+            }
+            false
+        });
+        leases.expire(now_ms);
+        self.runs.end_stopped(leases, now_ms);
     }
 
     pub fn stall_reason(&self) -> Option<&'static str> {
@@ -201,11 +265,16 @@ impl Fetcher {
         })?;
         let leader = self.leaders.get_mut(&broker)?;
         let probe = !leader.has_messages;
-        let messages_max = if probe { 0 } else { free };
+        let prefetch = self.prefetch.saturating_sub(self.runs.count());
+        let messages_max = if probe {
+            0
+        } else {
+            (free + prefetch).min(MESSAGES_MAX)
+        };
         leader.requests_in_flight += 1;
         self.requested += messages_max;
         debug_assert!(
-            probe || self.requested + self.buffered.len() <= capacity,
+            probe || self.requested + self.buffered.len() <= capacity.saturating_add(prefetch),
             "invariant 1: {} messages are requested and {} buffered, for a capacity of {capacity}",
             self.requested,
             self.buffered.len()
@@ -225,6 +294,7 @@ impl Fetcher {
             lease_ms: settings
                 .lease_ms
                 .map_or(0, |lease_ms| lease_ms.try_into().unwrap_or(i32::MAX)),
+            max_run_length: self.lookahead() as i32 + 1,
             use_receipts: !probe,
             probe,
             start_timestamp: match settings.start {
@@ -252,6 +322,7 @@ impl Fetcher {
         pending: PendingFetch,
         response: Option<ShareFetchResponse>,
         leases: &mut Leases,
+        now_ms: u64,
         retry_at_ms: u64,
     ) -> Option<FetchFailure> {
         self.requested -= pending.messages_max;
@@ -284,7 +355,7 @@ impl Fetcher {
                         lease_ms: response.acquisition_lock_timeout_ms.try_into().unwrap_or(0),
                         since_ms: pending.sent_at_ms,
                     };
-                    remaining -= self.accept(&grant, &data, remaining, leases);
+                    remaining -= self.accept(&grant, &data, remaining, leases, now_ms);
                 } else if failure
                     .as_ref()
                     .is_none_or(|failure| failure.code.is_retriable())
@@ -327,6 +398,7 @@ impl Fetcher {
         data: &ShareFetchPartitionData,
         limit: usize,
         leases: &mut Leases,
+        now_ms: u64,
     ) -> usize {
         let ranges = data.acquired_records.iter();
         let offsets = ranges.flat_map(|range| {
@@ -334,7 +406,44 @@ impl Fetcher {
         });
         let mut unread: BTreeMap<_, _> = offsets.take(limit).collect();
         let count = unread.len();
-        let result = self.read_records(grant, data, &mut unread, leases);
+        if count == 0 {
+            return 0;
+        }
+        let mut messages = Vec::new();
+        let result = self.read_records(grant, data, &mut unread, &mut messages, leases);
+        self.is_ordered = data.order != ShareFetchPartitionData::UNORDERED;
+        let lease_ms = u64::from(grant.lease_ms);
+        let return_at_ms =
+            (now_ms + UNDELIVERED_MS_MAX.min(lease_ms / 3)).min(grant.since_ms + lease_ms);
+        let first_unread = unread.keys().next().copied();
+        // The first delivery of each run.
+        let mut firsts: BTreeMap<Bytes, DeliveryId> = BTreeMap::new();
+        for message in messages {
+            let id = message.delivery;
+            let offset = message.offset;
+            // An unreadable record may be the predecessor of any later one.
+            if self.is_ordered && first_unread.is_some_and(|unread| unread < offset) {
+                leases.insert(id, grant, offset, None);
+                leases.settle(id, Err(Nack::unprocessed()), 0);
+                continue;
+            }
+            let key = match data.order {
+                ShareFetchPartitionData::UNORDERED => None,
+                ShareFetchPartitionData::KEY_ORDER => message.key.clone(),
+                _ => Some(Bytes::new()),
+            };
+            let first = key.map_or(id, |key| *firsts.entry(key).or_insert(id));
+            let undelivered = Undelivered {
+                message,
+                return_at_ms,
+            };
+            if first == id {
+                leases.insert(id, grant, offset, None);
+                self.buffered.push_back(undelivered);
+            } else {
+                self.runs.push(first, grant, undelivered);
+            }
+        }
         for offset in unread.into_keys() {
             let nack = match &result {
                 Ok(end_offset) if offset < *end_offset => Nack::gap(),
@@ -343,18 +452,20 @@ impl Fetcher {
                     Nack::transient(format!("the client failed to decode the batch: {error}"))
                 }
             };
-            let id = leases.insert(grant, offset);
+            let id = leases.new_id();
+            leases.insert(id, grant, offset, None);
             leases.settle(id, Err(nack), 0);
         }
         count
     }
 
-    /// Returns the offset after the last batch that was read.
+    /// Appends the leased records to `messages`. Returns the offset after the last batch that was read.
     fn read_records(
-        &mut self,
+        &self,
         grant: &Grant,
         data: &ShareFetchPartitionData,
         unread: &mut BTreeMap<i64, &AcquiredRecords>,
+        messages: &mut Vec<Message>,
         leases: &mut Leases,
     ) -> Result<i64, BatchError> {
         let mut end_offset = 0;
@@ -375,7 +486,7 @@ impl Fetcher {
                 let record = record?;
                 let offset = record.offset(&header);
                 if let Some(range) = unread.remove(&offset) {
-                    self.buffered.push_back(Message {
+                    messages.push(Message {
                         topic: grant.topic.clone(),
                         partition: grant.partition,
                         offset,
@@ -387,7 +498,7 @@ impl Fetcher {
                         first_seen_ms: range.first_seen_ms,
                         is_isolated: data.is_isolated,
                         topic_id: grant.topic_id,
-                        delivery: leases.insert(grant, offset),
+                        delivery: leases.new_id(),
                     });
                 }
             }

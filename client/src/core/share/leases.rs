@@ -5,8 +5,10 @@
 //!    here no later than on the broker.
 //! 2. A lease is in at most one request at a time, and its first settlement is final.
 //! 3. Every lease ends once: the broker confirms its settlement, or it is reported as lost.
+//! 4. In a run, a settlement is sent only with its predecessor's or after that is confirmed, because requests can
+//!    overtake each other. A lease is lost with its predecessor.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use bytes::Bytes;
@@ -111,6 +113,11 @@ struct Lease {
     may_be_settled: bool,
     /// A range is rejected as a whole, so its leases are then retried individually.
     is_mergeable: bool,
+    /// When the message left the buffer.
+    started_at_ms: u64,
+    /// Whether the acknowledgment of its predecessor in a run is unconfirmed.
+    has_predecessor: bool,
+    successor: Option<DeliveryId>,
 }
 
 impl Lease {
@@ -188,8 +195,23 @@ impl Leases {
         }
     }
 
-    pub(super) fn insert(&mut self, grant: &Grant, offset: i64) -> DeliveryId {
+    pub(super) fn new_id(&mut self) -> DeliveryId {
         self.next_id += 1;
+        DeliveryId(self.next_id)
+    }
+
+    pub(super) fn insert(
+        &mut self,
+        id: DeliveryId,
+        grant: &Grant,
+        offset: i64,
+        predecessor: Option<DeliveryId>,
+    ) {
+        let predecessor = predecessor.and_then(|id| self.leases.get_mut(&id));
+        let has_predecessor = predecessor.is_some();
+        if let Some(predecessor) = predecessor {
+            predecessor.successor = Some(id);
+        }
         let lease = Lease {
             grant: grant.clone(),
             offset,
@@ -201,9 +223,32 @@ impl Leases {
             retry_at_ms: 0,
             may_be_settled: false,
             is_mergeable: true,
+            started_at_ms: 0,
+            has_predecessor,
+            successor: None,
         };
-        self.leases.insert(DeliveryId(self.next_id), lease);
-        DeliveryId(self.next_id)
+        self.leases.insert(id, lease);
+    }
+
+    /// Notes that the processing of a message begins. Returns `false` if its lease is settled or lost.
+    pub(super) fn start(&mut self, id: DeliveryId, now_ms: u64) -> bool {
+        self.leases.get_mut(&id).is_some_and(|lease| {
+            lease.started_at_ms = now_ms;
+            lease.settlement.is_none()
+        })
+    }
+
+    /// When the processing of a message began, unless its lease is settled or lost.
+    pub(super) fn started_at_ms(&self, id: DeliveryId) -> Option<u64> {
+        let lease = self.leases.get(&id)?;
+        lease.settlement.is_none().then_some(lease.started_at_ms)
+    }
+
+    /// Whether the lease has a settlement that is not confirmed yet.
+    pub(super) fn is_settled(&self, id: DeliveryId) -> bool {
+        self.leases
+            .get(&id)
+            .is_some_and(|lease| lease.settlement.is_some())
     }
 
     /// The number of leases, including those with an unconfirmed settlement.
@@ -329,8 +374,13 @@ impl Leases {
         let mut ranges: BTreeMap<(Uuid, i32), Vec<(PendingBatch, AcknowledgementBatch)>> =
             BTreeMap::new();
         let mut previous: Option<&Lease> = None;
+        // The leases whose predecessor is settled in this request.
+        let mut successors = BTreeSet::new();
         for (id, lease) in &mut self.leases {
             if !lease.has_request() || lease.is_in_flight || lease.retry_at_ms > now_ms {
+                continue;
+            }
+            if lease.settlement.is_some() && lease.has_predecessor && !successors.remove(id) {
                 continue;
             }
             let leader = metadata.leader(lease.grant.topic.as_str(), lease.grant.partition);
@@ -339,6 +389,7 @@ impl Leases {
                 continue;
             }
             lease.is_in_flight = true;
+            successors.extend(lease.successor);
             let batches = ranges
                 .entry((lease.grant.topic_id, lease.grant.partition))
                 .or_default();
@@ -436,7 +487,11 @@ impl Leases {
             (ErrorCode::NONE, Some(settlement)) => {
                 self.counts.acked += u64::from(settlement.is_ok());
                 self.counts.nacked += u64::from(settlement.as_ref().is_err_and(Nack::is_failure));
+                let successor = lease.successor;
                 self.leases.remove(&id);
+                if let Some(successor) = successor.and_then(|id| self.leases.get_mut(&id)) {
+                    successor.has_predecessor = false;
+                }
             }
             _ if code.is_retriable() => {
                 lease.retry_at_ms = retry_at_ms;
@@ -451,7 +506,10 @@ impl Leases {
     }
 
     fn lose(&mut self, id: DeliveryId, reason: LossReason) {
-        if let Some(Lease { grant, offset, .. }) = self.leases.remove(&id) {
+        let mut next = Some(id);
+        while let Some(lease) = next.and_then(|id| self.leases.remove(&id)) {
+            next = lease.successor;
+            let Lease { grant, offset, .. } = lease;
             self.counts.lost += 1;
             if self.lost.len() < LOSS_REPORTS_MAX {
                 self.lost.push(LostLease {

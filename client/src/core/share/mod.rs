@@ -6,6 +6,7 @@
 mod fetcher;
 mod leases;
 mod message;
+mod runs;
 #[cfg(test)]
 mod tests;
 
@@ -31,6 +32,9 @@ pub struct ShareSettings {
     /// The duration of a lease and of each extension, from 100 to 3,600,000 milliseconds. `None` uses
     /// the group's `share.record.lock.duration.ms`.
     pub lease_ms: Option<u32>,
+    /// The most consecutive messages of one ordered key that are leased together; 4,096 by default. They are
+    /// still delivered one at a time, and slow handlers get shorter runs. With 1, nothing is leased in advance.
+    pub run_length_max: u16,
     /// Maximum bytes per fetch response. The first message is returned even if it is larger.
     pub fetch_bytes_max: i32,
     /// Maximum decompressed size of a batch, in bytes.
@@ -50,6 +54,7 @@ impl ShareSettings {
             topics: topics.iter().map(|&topic| topic.into()).collect(),
             start: None,
             lease_ms: None,
+            run_length_max: 4_096,
             fetch_bytes_max: 16 << 20,
             decompressed_bytes_max: corelog_batch::BATCH_DECOMPRESSED_BYTES_MAX,
             metadata_max_age_ms: 30_000,

@@ -6,7 +6,8 @@ use corelog_wire::*;
 use proptest::prelude::*;
 
 use super::{
-    Fetcher, Leases, LossReason, Message, Nack, PendingFetch, PendingSettlements, ShareSettings,
+    Fetcher, Leases, LossReason, Message, Nack, PendingFetch, PendingSettlements, Settlement,
+    ShareSettings,
 };
 use crate::core::Metadata;
 
@@ -21,13 +22,15 @@ struct Consumer {
     leases: Leases,
     /// When fetch responses arrive.
     received_at_ms: u64,
+    order: i8,
 }
 
-/// A batch with the offsets 0 to 9.
+/// A batch with the offsets 0 to 9. Those below 3 have the same key, and the others have none.
 fn batch() -> Vec<u8> {
     let mut builder = BatchBuilder::new(BatchOptions::default());
-    for _ in 0..10 {
-        builder.append(1, None, Some(b"value"), &[]).unwrap();
+    for offset in 0..10 {
+        let key = (offset < 3).then_some(&b"key"[..]);
+        builder.append(1, key, Some(b"value"), &[]).unwrap();
     }
     builder.build().unwrap().to_vec()
 }
@@ -63,6 +66,7 @@ impl Consumer {
             fetcher,
             leases: Leases::new(0),
             received_at_ms: 0,
+            order: ShareFetchPartitionData::UNORDERED,
         };
         for (pending, request) in probes {
             assert!(request.probe);
@@ -89,6 +93,7 @@ impl Consumer {
             partition_index: pending.broker,
             records: Bytes::from(batch).into(),
             acquired_records: ranges.collect(),
+            order: self.order,
             ..Default::default()
         }];
         let responses = vec![ShareFetchTopicResponse {
@@ -100,12 +105,38 @@ impl Consumer {
             responses,
             ..Default::default()
         };
+        let now_ms = self.received_at_ms;
         self.fetcher
-            .on_response(pending, Some(response), &mut self.leases, 0);
+            .on_response(pending, Some(response), &mut self.leases, now_ms, 0);
+        self.take(now_ms)
+    }
+
+    /// The messages that the application receives at this time.
+    fn take(&mut self, now_ms: u64) -> Vec<Message> {
+        self.fetcher.expire(&mut self.leases, now_ms);
+        std::iter::from_fn(|| self.fetcher.next_message(&mut self.leases, now_ms)).collect()
+    }
+
+    /// Settles a message, and returns those that the application receives next.
+    fn settle(&mut self, message: &Message, settlement: Settlement, now_ms: u64) -> Vec<Message> {
         self.fetcher
-            .return_expired(&mut self.leases, self.received_at_ms);
-        self.leases.expire(self.received_at_ms);
-        std::iter::from_fn(|| self.fetcher.next_message(&self.leases)).collect()
+            .settle(&mut self.leases, message.delivery, settlement, now_ms, 0);
+        self.take(now_ms)
+    }
+
+    /// A consumer that has leased the offsets 0 to 4 under partition order, and its first message.
+    fn with_run() -> (Self, Message) {
+        let mut consumer = Self::new();
+        consumer.order = ShareFetchPartitionData::PARTITION_ORDER;
+        let mut messages = consumer.lease(&[(0, 4)], batch());
+        assert_eq!(offsets(&messages), [0]);
+        (consumer, messages.remove(0))
+    }
+
+    fn has_request(&mut self) -> bool {
+        self.leases
+            .next_request(&"g".into(), &self.metadata, 0, |_| true)
+            .is_some()
     }
 
     fn lease(&mut self, ranges: &[(i64, i64)], batch: Vec<u8>) -> Vec<Message> {
@@ -238,7 +269,7 @@ fn messages_of_a_fetch_that_outlasts_their_lease_are_returned() {
         let empty = Some(ShareFetchResponse::default());
         consumer
             .fetcher
-            .on_response(pending, empty, &mut consumer.leases, 0);
+            .on_response(pending, empty, &mut consumer.leases, 2_000, 0);
     }
     assert_eq!(consumer.fetcher.stall_reason(), None);
 }
@@ -250,6 +281,75 @@ fn corrupt_records_are_failed_and_not_delivered() {
     batch[70] ^= 1;
     assert!(consumer.lease(&[(0, 1)], batch).is_empty());
     consumer.send(0, &[(0, 1, 2)]);
+}
+
+fn offsets(messages: &[Message]) -> Vec<i64> {
+    messages.iter().map(|message| message.offset).collect()
+}
+
+#[test]
+fn run_of_a_key_is_delivered_one_at_a_time_without_a_round_trip() {
+    let mut consumer = Consumer::new();
+    consumer.order = ShareFetchPartitionData::KEY_ORDER;
+    let first = consumer.lease(&[(0, 4)], batch());
+    assert_eq!(offsets(&first), [0, 3, 4]);
+    assert!(consumer.settle(&first[1], Ok(()), 0).is_empty());
+    let second = consumer.settle(&first[0], Ok(()), 0);
+    assert_eq!(offsets(&second), [1]);
+    assert!(consumer.settle(&first[0], Ok(()), 0).is_empty());
+    assert_eq!(offsets(&consumer.settle(&second[0], Ok(()), 0)), [2]);
+    consumer.send(0, &[(0, 1, 1), (3, 3, 1)]);
+}
+
+#[test]
+fn settlements_of_a_run_do_not_overtake_each_other_and_a_failure_ends_it() {
+    let (mut consumer, first) = Consumer::with_run();
+    let second = consumer.settle(&first, Ok(()), 0).remove(0);
+    let pending = consumer.send(0, &[(0, 0, 1)]);
+    let third = consumer.settle(&second, Ok(()), 0).remove(0);
+    assert!(!consumer.has_request());
+    consumer.complete(pending, &[ErrorCode::REQUEST_TIMED_OUT]);
+    let pending = consumer.send(0, &[(0, 1, 1)]);
+    let failure = Err(Nack::transient("failed"));
+    assert!(consumer.settle(&third, failure, 0).is_empty());
+    assert!(!consumer.has_request());
+    consumer.complete(pending, &[OK]);
+    let pending = consumer.send(0, &[(2, 2, 2)]);
+    assert_eq!(consumer.complete(pending, &[OK]), []);
+    assert!(consumer.take(0).is_empty());
+    assert_eq!(consumer.leases.count(), 0);
+}
+
+#[test]
+fn lost_lease_ends_its_run() {
+    let (mut consumer, first) = Consumer::with_run();
+    let second = consumer.settle(&first, Ok(()), 0).remove(0);
+    let pending = consumer.send(0, &[(0, 0, 1)]);
+    assert_eq!(
+        consumer.complete(pending, &[STALE]),
+        [(0, LossReason::Stale), (1, LossReason::Stale)]
+    );
+    assert!(consumer.settle(&second, Ok(()), 0).is_empty());
+    consumer.send(0, &[(2, 2, 2)]);
+}
+
+#[test]
+fn slow_message_returns_the_rest_of_its_run() {
+    let (mut consumer, first) = Consumer::with_run();
+    assert!(consumer.take(299).is_empty() && !consumer.has_request());
+    assert!(consumer.take(300).is_empty());
+    consumer.send(300, &[(1, 1, 2)]);
+    assert!(consumer.settle(&first, Ok(()), 300).is_empty());
+}
+
+#[test]
+fn runs_are_as_long_as_the_handler_is_fast() {
+    for (duration_ms, expected) in [(0, 9), (100, 3), (251, 1)] {
+        let (mut consumer, first) = Consumer::with_run();
+        consumer.settle(&first, Ok(()), duration_ms);
+        let (_, request) = consumer.fetcher.next_request(5, 0, |_| true).unwrap();
+        assert_eq!(request.max_run_length, expected);
+    }
 }
 
 #[test]

@@ -107,6 +107,8 @@ impl<R: Runtime> ShareConsumer<R> {
     }
 
     /// Leases up to `messages_max` messages. The result is empty if none arrives within `wait_ms`.
+    /// Of an ordered key, it has at most one message, and none until the previous one is acknowledged. The next call returns
+    /// the successor without a round trip if both were [leased together](ShareSettings::run_length_max).
     /// A message whose payload is in the object store is returned once that payload is loaded, which may
     /// take several calls (see [`ShareSettings::load_payloads`]).
     ///
@@ -196,7 +198,9 @@ impl<R: Runtime> ShareConsumer<R> {
 
     fn settle(&mut self, id: DeliveryId, settlement: Settlement) {
         let deadline_ms = self.after_ms(self.client.settings.request_timeout_ms);
-        self.leases.settle(id, settlement, deadline_ms);
+        let now_ms = self.now_ms();
+        self.fetcher
+            .settle(&mut self.leases, id, settlement, now_ms, deadline_ms);
     }
 
     async fn shut_down(&mut self) -> Result<(), ClientError> {
@@ -243,8 +247,7 @@ impl<R: Runtime> ShareConsumer<R> {
         timeout_at::<R, _>(wake, progress).await;
         self.close_unresponsive();
         let now_ms = self.now_ms();
-        self.fetcher.return_expired(&mut self.leases, now_ms);
-        self.leases.expire(now_ms);
+        self.fetcher.expire(&mut self.leases, now_ms);
         self.error.take().map_or(Ok(()), Err)
     }
 
@@ -403,10 +406,11 @@ impl<R: Runtime> ShareConsumer<R> {
 
     fn on_fetched(&mut self, pending: PendingFetch, response: Option<ShareFetchResponse>) {
         let broker = pending.broker;
+        let now_ms = self.now_ms();
         let retry_at_ms = self.retry_at_ms();
         let Some(failure) =
             self.fetcher
-                .on_response(pending, response, &mut self.leases, retry_at_ms)
+                .on_response(pending, response, &mut self.leases, now_ms, retry_at_ms)
         else {
             self.failures = 0;
             self.broker_errors.remove(&broker);

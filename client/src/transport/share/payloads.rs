@@ -39,6 +39,10 @@ impl<R: Runtime> PayloadQueue<R> {
         self.loading.len() + self.loaded.len()
     }
 
+    pub fn has_loaded(&self) -> bool {
+        !self.loaded.is_empty()
+    }
+
     pub fn stall_reason(&self) -> Option<&String> {
         let mut loads = self.loading.iter().take(DOWNLOADS_MAX);
         loads.find_map(|(_, load)| load.stall_reason.as_ref())
@@ -53,8 +57,9 @@ impl<R: Runtime> ShareConsumer<R> {
                 return Some(message);
             }
         }
+        let now_ms = self.now_ms();
         loop {
-            let mut message = self.fetcher.next_message(&self.leases)?;
+            let mut message = self.fetcher.next_message(&mut self.leases, now_ms)?;
             let Some(payload) = message.stored_payload() else {
                 return Some(message);
             };

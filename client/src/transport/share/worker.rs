@@ -1,7 +1,8 @@
 //! Runs an async handler for each message of a share consumer.
 //!
 //! Invariants:
-//! 1. The worker requests only as many messages as it can start immediately.
+//! 1. The worker requests only as many messages as it can start immediately. From ordered topics, where a key's next message
+//!    takes a round trip, it also requests those that it expects to finish within a fraction of a second.
 //! 2. A handler is dropped as soon as its lease is lost, before any handler is started or polled.
 
 use std::collections::BTreeMap;
@@ -19,6 +20,8 @@ use crate::transport::{ClientError, Runtime};
 
 /// Fetching pauses at this many leases per handler slot, which bounds the unconfirmed settlements.
 const LEASES_PER_SLOT_MAX: usize = 4;
+/// The most messages that are leased in advance.
+const PREFETCH_MAX: usize = 4_096;
 
 /// A condition that the worker handles itself, and that an application may want to log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +39,7 @@ pub enum WorkerEvent {
 ///
 /// Handlers run within the future of [`Worker::run`], so they can borrow local state and need not be
 /// `Send`. They must not block the thread. A handler whose lease is lost is canceled by dropping its
-/// future.
+/// future. The handlers of an ordered key run one after the other.
 ///
 /// ```no_run
 /// use corelog_client::core::{Message, Nack};
@@ -168,7 +171,9 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
             }
 
             self.consumer.leases.extend_due(now_ms);
-            let capacity = self.capacity(&running);
+            let capacity = self.plan_fetch(&running);
+            let can_start = running.futures.len() < self.limits.concurrency
+                && (self.consumer.fetcher.has_buffered() || self.consumer.queue.has_loaded());
             let woken = &mut running;
             let mut has_yielded = false;
             let is_interrupted = |context: &mut Context<'_>| {
@@ -176,7 +181,7 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
                     is_stopping = true;
                     return true;
                 }
-                let is_woken = woken.futures.values().any(Handler::is_woken);
+                let is_woken = can_start || woken.futures.values().any(Handler::is_woken);
                 // A handler that wakes itself must not starve the runtime's I/O and timers.
                 if is_woken && !has_yielded {
                     context.waker().wake_by_ref();
@@ -201,17 +206,27 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
         result.map(|()| self.consumer.counts())
     }
 
-    /// The number of messages that could be started now.
-    fn capacity<F>(&self, running: &Handlers<F>) -> usize {
+    /// Sets the prefetch, and returns the number of messages that could be started now.
+    fn plan_fetch<F>(&mut self, running: &Handlers<F>) -> usize {
         let Limits {
             concurrency,
             messages,
             ..
         } = self.limits;
-        if self.consumer.leases.count() >= concurrency.saturating_mul(LEASES_PER_SLOT_MAX) {
+        let fetcher = &mut self.consumer.fetcher;
+        let prefetch = concurrency
+            .saturating_mul(fetcher.lookahead())
+            .min(PREFETCH_MAX);
+        let leases_max = concurrency
+            .saturating_mul(LEASES_PER_SLOT_MAX)
+            .saturating_add(2 * prefetch);
+        if self.consumer.leases.count() >= leases_max {
             return 0;
         }
-        (concurrency - running.futures.len()).min(messages.try_into().unwrap_or(usize::MAX))
+        let messages = messages.try_into().unwrap_or(usize::MAX);
+        let capacity = (concurrency - running.futures.len()).min(messages);
+        fetcher.set_prefetch(prefetch.min(messages - capacity));
+        capacity
     }
 
     fn start_handlers<F>(
@@ -220,9 +235,11 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
         handler: &mut impl FnMut(Message) -> F,
     ) {
         let consumer = &mut self.consumer;
-        while let Some(message) = consumer.next_message() {
+        while (self.limits.messages == 0 || running.futures.len() < self.limits.concurrency)
+            && let Some(message) = consumer.next_message()
+        {
             let id = message.delivery;
-            if self.limits.messages == 0 || running.futures.len() == self.limits.concurrency {
+            if self.limits.messages == 0 {
                 consumer.settle(id, Err(Nack::unprocessed()));
                 continue;
             }
