@@ -39,7 +39,10 @@ public class Worker {
         Map<String, Object> settings = Map.of(
             "bootstrap.servers", System.getenv().getOrDefault("CORELOG_BOOTSTRAP", "127.0.0.1:9092"),
             "group.id", "ledger",
-            "share.acknowledgement.mode", "explicit");
+            "share.acknowledgement.mode", "explicit",
+            // The records of a poll share one lease of 30 seconds. Raise this if they are quick to process.
+            "max.poll.records", 1,
+            "share.acquire.mode", "record_limit");
         var text = new StringDeserializer();
         try (var database = DriverManager.getConnection("jdbc:sqlite:ledger.db");
              var consumer = new KafkaShareConsumer<>(settings, text, text)) {

@@ -32,6 +32,8 @@ settings = {
     "bootstrap.servers": os.getenv("CORELOG_BOOTSTRAP", "127.0.0.1:9092"),
     "group.id": "ledger",
     "share.acknowledgement.mode": "explicit",
+    # The messages of a poll share one lease of 30 seconds. Raise this if they are quick to process.
+    "max.poll.records": 1,
 }
 with ShareConsumer(settings) as consumer:
     consumer.subscribe(["payments"])

@@ -40,7 +40,8 @@ function book({ message_id: id, message_key: account, payload, attempt, receipt 
   return call("ack", { receipts });
 }
 
-const lease = { topic: "payments", lease_ms: 30_000, max_messages: 16, max_wait_ms: 5_000 };
+// The messages of a fetch share one lease. Raise max_messages if they are quick to process.
+const lease = { topic: "payments", lease_ms: 30_000, max_messages: 1, max_wait_ms: 5_000 };
 while (true) {
   try {
     const { messages } = (await call("fetch", lease)) as { messages: Message[] };

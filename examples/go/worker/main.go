@@ -59,6 +59,9 @@ func main() {
 		kgo.SeedBrokers(strings.Split(brokers, ",")...),
 		kgo.ShareGroup("ledger"),
 		kgo.ConsumeTopics("payments"),
+		// The records of a fetch share one lease of 30 seconds. Raise this if they are quick to process.
+		kgo.ShareMaxRecords(1),
+		kgo.ShareMaxRecordsStrict(),
 	)
 	if err != nil {
 		log.Fatal(err)
