@@ -21,6 +21,7 @@ use alloc::vec::Vec;
 use core::fmt;
 
 use bytes::Bytes;
+use corelog_batch::compaction::{BatchFilter, Filtered, empty_batch};
 use corelog_batch::payload::{PayloadRef, UPLOADS_PER_BATCH_MAX, rewrite_for_storage};
 use corelog_batch::{
     BatchError, BatchErrorKind, BatchHeader, BatchLimits, Codec, Compression, DecompressStatus,
@@ -37,7 +38,7 @@ use crate::metadata::placement::KeyChecker;
 use crate::metadata::slots::{KeyCheck, KeyRouting};
 use crate::metadata::{Setting, TimestampType, TopicSettings};
 use crate::mutations::{Rule, holds};
-use crate::producer::{BatchStart, batch_producer};
+use crate::producer::{BatchStart, RepeatedRecord, batch_producer};
 use crate::rejection::Rejection;
 use crate::time::Wall;
 
@@ -166,6 +167,31 @@ impl VerifiedBatches {
             batches,
             references: self.references,
             mirror_source: self.mirror_source,
+        }
+    }
+
+    /// Removes records from a single uncompressed batch. It keeps its offsets and sequences, as after a compaction.
+    ///
+    /// # Errors
+    /// [`Rejection::InvalidRecord`] if a peer has forwarded records that cannot be parsed.
+    pub(crate) fn without(self, removed: &[RepeatedRecord]) -> Result<Self, Rejection> {
+        if removed.is_empty() {
+            return Ok(self);
+        }
+        let mut removed = removed.iter().peekable();
+        let mut budget_bytes = isize::MAX;
+        let filtered = BatchFilter::new(&self.bytes, BATCH_BYTES_MAX).and_then(|mut filter| {
+            filter.advance(&mut budget_bytes, |record| {
+                let index = record.offset_delta.unsigned_abs();
+                removed.next_if(|next| next.index == index).is_none()
+            })
+        });
+        match filtered {
+            Ok(Some(Filtered::Changed(batch))) => Ok(Self::from_internal(batch)),
+            Ok(Some(Filtered::Empty)) => {
+                Ok(Self::from_internal(empty_batch(&self.batches[0].header)))
+            }
+            _ => Err(Rejection::InvalidRecord),
         }
     }
 
@@ -330,7 +356,7 @@ pub struct PublishRules {
     pub deliver_at_ms_max: u64,
     /// The compression of stored batches; `None` keeps the producer's.
     pub compression: Option<Compression>,
-    /// Whether every record must have a key, because the topic is compacted.
+    /// Whether every record must have a key, because the topic is compacted or has a deduplication window.
     pub requires_keys: bool,
     /// Set for the batches of a mirror, which are validated as stored batches and may have the broker's headers.
     pub mirror_source: Option<TopicId>,
@@ -373,7 +399,7 @@ impl PublishRules {
             },
             deliver_at_ms_max: now.0.saturating_add(delay_ms_max),
             compression: settings.compression(),
-            requires_keys: settings.is_compacted(),
+            requires_keys: settings.is_compacted() || settings.deduplication_window_ms() > 0,
             mirror_source: None,
         }
     }

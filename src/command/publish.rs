@@ -88,6 +88,10 @@ pub struct PublishArguments {
     #[arg(long, value_name = "DURATION", requires = "transactional_id")]
     #[arg(default_value = "1min", value_parser = parse_duration_ms)]
     transaction_timeout: u64,
+    /// The id of the message, for a single MESSAGE or --payload-file. A topic with a deduplication window
+    /// stores each key and id once.
+    #[arg(long, value_name = "ID")]
+    message_id: Option<String>,
     /// Add a header to all records, as NAME=VALUE or NAME:VALUE. May be repeated.
     #[arg(short = 'H', long = "header", value_name = "NAME=VALUE")]
     headers: Vec<String>,
@@ -172,6 +176,8 @@ fn parse_header(text: &str) -> HeaderRef<'_> {
 struct Summary {
     records: u64,
     acknowledged: u64,
+    /// The acknowledged records that the topic's deduplication window has left out.
+    duplicates: u64,
     failed: u64,
     unknown: u64,
     bytes: u64,
@@ -201,6 +207,11 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
     if !messages.is_empty() && arguments.payload_file.is_some() {
         return Err(Failure::usage(
             "pass either messages or --payload-file, not both",
+        ));
+    }
+    if arguments.message_id.is_some() && messages.len() != 1 && arguments.payload_file.is_none() {
+        return Err(Failure::usage(
+            "--message-id requires exactly one message, or --payload-file",
         ));
     }
     check_own_topic(arguments.topic())?;
@@ -241,6 +252,7 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
         template: ProducerRecord {
             partition: arguments.partition.filter(|partition| *partition != -1),
             headers: &headers,
+            message_id: arguments.message_id.as_deref(),
             ..ProducerRecord::to(arguments.topic())
         },
         arguments,
@@ -310,8 +322,12 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
         ))
     })?;
     let printed = output.result(&publisher.summary, |summary| {
+        let duplicates = match summary.duplicates {
+            0 => String::new(),
+            count => format!("; {} not stored again", counted(count, "duplicate")),
+        };
         format!(
-            "{} acknowledged of {} ({})",
+            "{} acknowledged of {} ({}){duplicates}",
             counted(summary.acknowledged, "record"),
             summary.records,
             counted(summary.bytes, "byte")
@@ -605,6 +621,8 @@ impl Publisher<'_> {
 
     fn record_outcome(&mut self, outcome: Result<Receipt, PublishError>) {
         let line = self.summary.completed() + 1;
+        self.summary.duplicates +=
+            u64::from(matches!(&outcome, Ok(receipt) if receipt.is_duplicate));
         let counter = match &outcome {
             Ok(_) => &mut self.summary.acknowledged,
             Err(PublishError::Failed(_)) => &mut self.summary.failed,

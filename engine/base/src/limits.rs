@@ -56,6 +56,9 @@ pub const OFFSETS_TOPIC_PARTITIONS: u32 = 16;
 /// `producer_state_bytes_per_core`.
 pub const PRODUCERS_PER_PARTITION_MAX: usize = 100_000;
 
+/// Maximum number of messages in the deduplication window of one partition. This is a format limit as well.
+pub const RECENT_MESSAGES_PER_PARTITION_MAX: usize = 100_000;
+
 /// Number of recent batches tracked per producer for duplicate detection, as in Kafka.
 pub const PRODUCER_BATCHES: usize = 5;
 

@@ -244,6 +244,12 @@ pub enum Rule {
     StartStored,
     /// After a cutover, a source rejects the moved keys. If broken, it appends them.
     MovedKeyRejected,
+    /// A source records its cutover offset after its grace period. If broken, it does so while it accepts moved keys.
+    GraceBeforeOffset,
+    /// A follower remembers the messages of the deduplication window. If broken, it stores them again once it leads.
+    RecentMessagesReplicated,
+    /// An added partition knows the recent messages of its sources. If broken, it stores them again.
+    RecentMessagesInherited,
     /// A batch on which the candidate partitioners differ is appended once they are narrowed. If broken, it is appended at once.
     NarrowedBeforeAppend,
     /// A dead letter follows the partitioner of a topic that checks keys. If broken, it goes to a fixed partition.
@@ -276,7 +282,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 118] = [
+    pub const ALL: [Self; 121] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -381,6 +387,9 @@ impl Rule {
         Self::StartTimedByLeader,
         Self::StartStored,
         Self::MovedKeyRejected,
+        Self::GraceBeforeOffset,
+        Self::RecentMessagesReplicated,
+        Self::RecentMessagesInherited,
         Self::NarrowedBeforeAppend,
         Self::DeadLetterPlaced,
         Self::SourcesCommitted,

@@ -341,6 +341,10 @@ rejections! {
     PartitionerConflict(PartitionerConflict), 37, 409, "partitioner_conflict", Never, "the producer places keys with another partitioner than the topic, so the batch was not stored; use the partitioner that `corelog topic describe` shows";
     /// The topic's candidate partitioners could not be narrowed in time. Nothing was appended.
     PartitionerUndecided, 19, 503, "partitioner_undecided", Later, "the topic could not record which partitioner its producers use, because the controller is unavailable; retry after a backoff";
+    /// The partition cannot remember more messages without forgetting some before their window ends. Nothing was appended.
+    DeduplicationWindowFull, 19, 429, "deduplication_window_full", Later, "the partition cannot remember more messages for corelog.deduplication.window.ms; retry later, shorten the window, add partitions, or raise producer_state_bytes_per_core";
+    /// A transactional batch for a topic with a deduplication window, in which an aborted message would suppress its repetition.
+    TransactionNotDeduplicated, 44, 409, "transaction_not_deduplicated", Never, "a topic with corelog.deduplication.window.ms accepts no transactions; publish without one, or set the window to 0";
     /// The topic is a mirror, or is frozen for a switchover. Nothing was appended.
     TopicReadOnly, 44, 409, "topic_read_only", Never, "the topic is read-only because corelog.mirror.source is set; use the primary cluster, or promote the topic with corelog mirror";
     /// A mirror's request names another source than the topic's, or does not continue its log.

@@ -412,7 +412,7 @@ impl fmt::Display for RecordError {
             Self::Length(length) => write!(f, "length {length} is out of range"),
             Self::HeaderCount(count) => write!(f, "header count {count} is out of range"),
             Self::HeaderKey => f.write_str("header key is null"),
-            Self::NullKey => f.write_str("a compacted topic requires a key on every record"),
+            Self::NullKey => f.write_str("a topic with compaction or a deduplication window requires a key on every record"),
             Self::ForwardedReference => f.write_str(
                 "the record has corelog.object but not the payload; download the payload and publish or upload it again",
             ),

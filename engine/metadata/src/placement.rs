@@ -138,6 +138,18 @@ pub struct KeyCheck {
     /// Set if the topic has candidate partitioners.
     #[n(2)]
     pub hashes: Option<HashCheck>,
+    /// How long the producer needs to learn of a cutover and to send the batches that it has partitioned before, in
+    /// milliseconds. It is 0 for one that partitions rejected records again, or that the broker cannot make refresh its metadata.
+    #[cbor(skip)]
+    pub grace_ms: u16,
+}
+
+impl KeyCheck {
+    /// Whether the keys belonged to the partition until the latest cutover, and no longer do.
+    pub fn is_stale(self) -> bool {
+        let fitted = |hashes: HashCheck| !hashes.fitted_previous.is_empty();
+        self.has_foreign_key && self.hashes.is_some_and(fitted)
+    }
 }
 
 /// The hashes that explain the keys of a publish.
@@ -155,6 +167,9 @@ pub struct HashCheck {
     /// The default hash of the producer's client library. Empty if it is unknown.
     #[n(3)]
     pub client_default: KeyHashes,
+    /// The candidates that put every key in the publish's partition right before the latest cutover.
+    #[cbor(skip)]
+    pub fitted_previous: KeyHashes,
 }
 
 /// A leader's decision about the keys of a publish.
@@ -213,6 +228,8 @@ pub struct KeyChecker {
     partition: u32,
     /// The lowest partition count at which the partition existed, unless that is the current one.
     earlier_count: Option<NonZeroU32>,
+    /// The partition count before the latest cutover, if the partition existed then.
+    previous_count: Option<NonZeroU32>,
     check: KeyCheck,
 }
 
@@ -224,6 +241,7 @@ impl KeyChecker {
             ..KeyCheck::default()
         };
         let mut earlier_count = None;
+        let mut previous_count = None;
         if let KeyRule::Hashes {
             candidates,
             earlier_counts,
@@ -231,17 +249,21 @@ impl KeyChecker {
         {
             let count = earlier_counts.iter().find(|count| **count > partition);
             earlier_count = count.copied().and_then(NonZeroU32::new);
+            let count = earlier_counts.last().filter(|count| **count > partition);
+            previous_count = count.copied().and_then(NonZeroU32::new);
             check.hashes = Some(HashCheck {
                 candidates: *candidates,
                 fitting: KeyHashes::ALL,
                 fitted_earlier: earlier_count.map_or(KeyHashes::NONE, |_| *candidates),
                 client_default: client_default.map_or(KeyHashes::NONE, KeyHashes::only),
+                fitted_previous: previous_count.map_or(KeyHashes::NONE, |_| *candidates),
             });
         }
         Self {
             routing,
             partition,
             earlier_count,
+            previous_count,
             check,
         }
     }
@@ -266,6 +288,9 @@ impl KeyChecker {
                 }
                 if (self.earlier_count).is_some_and(|earlier| value % earlier != partition) {
                     hashes.fitted_earlier.remove(hash);
+                }
+                if (self.previous_count).is_some_and(|previous| value % previous != partition) {
+                    hashes.fitted_previous.remove(hash);
                 }
             }
         }
@@ -333,6 +358,7 @@ mod tests {
                 fitting,
                 fitted_earlier: KeyHashes::ALL,
                 client_default,
+                fitted_previous: KeyHashes::ALL,
             };
             check.verdict(KeyHashes::ALL)
         };

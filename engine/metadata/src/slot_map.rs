@@ -182,6 +182,19 @@ impl SlotMap {
         lineage
     }
 
+    /// The partitions that had keys of `partition`, each with the offset below which it has their messages. Returns `None` if
+    /// an offset is not recorded yet.
+    pub fn earlier_owners(&self, partition: u32) -> Option<BTreeMap<u32, Offset>> {
+        let mut owners = BTreeMap::new();
+        for added in self.lineage(partition) {
+            for (source, offset) in self.original_sources(added) {
+                let latest = owners.entry(source).or_insert(Offset::ZERO);
+                *latest = offset?.max(*latest);
+            }
+        }
+        Some(owners)
+    }
+
     /// Whether `partition` rejects publishes, because a source may still accept its keys.
     pub fn is_paused(&self, partition: u32) -> bool {
         self.sources(partition).any(|(_, offset)| offset.is_none())

@@ -1,7 +1,7 @@
 //! Key slots, and the cutovers that move them to new partitions (`docs/partitions.md`).
 //!
 //! A cutover adds partitions and starts a slot epoch. The partitions that lose slots are its *sources*. The leader of
-//! each source stops accepting the moved keys and then records its *cutover offset*, below which all their messages lie.
+//! each source stops accepting the moved keys, after a grace period for Kafka producers with old metadata, and then records its *cutover offset*, below which all their messages lie.
 //! A new partition is paused until its sources have recorded their offsets, and a group reads it only after it has
 //! finished the sources up to those offsets.
 

@@ -1,11 +1,12 @@
 //! The part of partition leaders in a cutover ([`crate::metadata::slots`]).
 //!
-//! A leader that has applied a cutover appends no further message of a moved key. Every later leader has applied it too,
-//! because its election follows the cutover in the metadata log. Otherwise that election would have fenced this leader first.
+//! A leader that has applied a cutover appends no message of a moved key after its grace period (`partition/grace.rs`).
+//! Every later leader has applied it too, because its election follows the cutover in the metadata log. Otherwise that
+//! election would have fenced this leader first.
 //!
 //! Invariants:
 //! 1. A cutover offset is proposed only when it is committed, and is at least the log end at which a leader with a
-//!    committed epoch entry had applied the cutover. It is therefore valid in every later epoch.
+//!    committed epoch entry had applied the cutover and ended its grace period. It is therefore valid in every later epoch.
 //! 2. [`Rejection::WrongPartition`] means that no attempt to publish the batch is stored, or ever will be.
 
 use alloc::collections::BTreeMap;
@@ -13,11 +14,12 @@ use alloc::collections::BTreeMap;
 use crate::context::{Context, PartitionEffect};
 use crate::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex};
 use crate::log::LogPhase;
-use crate::metadata::placement::Verdict;
+use crate::metadata::placement::{HashCheck, KeyCheck, Verdict};
 use crate::metadata::slots::{RetainedCutover, SlotMap};
 use crate::metadata::{Image, MetadataRecord, Topic};
 use crate::mutations::{Rule, holds};
 use crate::partition::{Partitions, Replica};
+use crate::partitioner::KeyHashes;
 use crate::producer::SequenceCheck;
 use crate::rejection::Rejection;
 use crate::request::Publish;
@@ -37,7 +39,7 @@ struct Fence {
 
 impl Cutovers {
     /// Proposes the missing offsets of all topics. Called once a second, which repeats lost proposals.
-    pub fn maintain(&mut self, partitions: &Partitions, cx: &mut Context) {
+    pub fn maintain(&mut self, partitions: &mut Partitions, cx: &mut Context) {
         let env = cx.env;
         let previous = core::mem::take(&mut self.waiting);
         for topic in env.image.topics() {
@@ -46,7 +48,21 @@ impl Cutovers {
     }
 
     /// Starts the cutover that has added partitions to `topic`, if there is one.
-    pub fn start(&mut self, topic: &Topic, partitions: &Partitions, cx: &mut Context) {
+    pub fn start(&mut self, topic: &Topic, partitions: &mut Partitions, cx: &mut Context) {
+        let cutovers = topic
+            .slot_map
+            .iter()
+            .flat_map(|map| map.retained_cutovers());
+        for cutover in cutovers.filter(|cutover| cutover.offset.is_none()) {
+            let id = PartitionId {
+                topic: topic.id,
+                partition: PartitionIndex(cutover.source),
+            };
+            if let Some(leader) = partitions.get_mut(id).filter(|replica| is_ready(replica)) {
+                let leader_epoch = leader.epoch();
+                leader.grace.begin(leader_epoch, cx.now);
+            }
+        }
         self.advance(topic, &BTreeMap::new(), partitions, cx);
     }
 
@@ -54,7 +70,7 @@ impl Cutovers {
         &mut self,
         topic: &Topic,
         previous: &BTreeMap<PartitionId, Fence>,
-        partitions: &Partitions,
+        partitions: &mut Partitions,
         cx: &mut Context,
     ) {
         let Some(map) = &topic.slot_map else { return };
@@ -77,6 +93,11 @@ impl Cutovers {
                 None => {
                     let leader_epoch = leader.epoch();
                     let end = leader.log().end();
+                    let grace = &mut partitions.expect_open(id).grace;
+                    grace.expire(cx.now);
+                    if grace.is_open(leader_epoch) && holds(Rule::GraceBeforeOffset) {
+                        continue;
+                    }
                     let earlier = previous.get(&id);
                     let earlier = earlier.filter(|fence| {
                         (fence.slot_epoch, fence.leader_epoch) == (slot_epoch, leader_epoch)
@@ -124,7 +145,7 @@ fn propose(source: PartitionId, slot_epoch: u32, offset: Offset, cx: &mut Contex
 }
 
 /// Decides whether a partition of `topic` owns the keys of a publish.
-pub(super) fn judge_keys(publish: &Publish, topic: &Topic) -> Verdict {
+pub(super) fn judge_keys(publish: &Publish, topic: &Topic, leader: &Replica) -> Verdict {
     let check = publish.key_check.unwrap_or_default();
     let map = topic.slot_map.as_deref();
     let candidates = topic.checked_hashes();
@@ -142,6 +163,9 @@ pub(super) fn judge_keys(publish: &Publish, topic: &Topic) -> Verdict {
     }
     let epoch = map.map_or(0, SlotMap::epoch);
     let is_paused = map.is_some_and(|map| map.is_paused(publish.partition.partition.get()));
+    let is_open = leader.grace.is_open(leader.epoch());
+    let tolerated =
+        candidates.and_then(|candidates| judge_in_grace(check, candidates, epoch, is_open));
     let verdict = match (candidates, check.hashes) {
         _ if check.epoch < epoch || is_paused => Verdict::Undecided,
         // The outbox may have given up this batch, after it checked the keys with the current candidates (invariant 2).
@@ -154,6 +178,7 @@ pub(super) fn judge_keys(publish: &Publish, topic: &Topic) -> Verdict {
         (None, Some(_)) => Verdict::Undecided,
         (None, None) => Verdict::Moved,
     };
+    let verdict = tolerated.filter(|_| !is_paused).unwrap_or(verdict);
     match verdict {
         Verdict::Accept => verdict,
         Verdict::Narrow(_) if !holds(Rule::NarrowedBeforeAppend) => Verdict::Accept,
@@ -163,6 +188,25 @@ pub(super) fn judge_keys(publish: &Publish, topic: &Topic) -> Verdict {
     }
 }
 
+/// Judges the keys by the partition count before the latest cutover, if that still applies to the producer and permits them.
+/// `epoch` is the leader's slot epoch, and `is_open` says whether it is in its grace period.
+fn judge_in_grace(
+    check: KeyCheck,
+    candidates: KeyHashes,
+    epoch: u32,
+    is_open: bool,
+) -> Option<Verdict> {
+    let hashes = check.hashes.filter(|_| check.grace_ms > 0)?;
+    // The receiving core may have applied the cutover before or after the leader.
+    let fitting = match (i64::from(check.epoch) - i64::from(epoch), is_open) {
+        (1, _) | (0, true) => hashes.fitted_previous,
+        (-1, true) => hashes.fitting,
+        _ => return None,
+    };
+    let verdict = HashCheck { fitting, ..hashes }.verdict(candidates);
+    matches!(verdict, Verdict::Accept | Verdict::Narrow(_)).then_some(verdict)
+}
+
 /// Checks that the partition owns the keys of a publish, and is not paused.
 pub(super) fn check_keys(
     publish: &Publish,
@@ -170,7 +214,8 @@ pub(super) fn check_keys(
     image: &Image,
 ) -> Result<(), Rejection> {
     let topic = image.topic(publish.partition.topic);
-    let rejection = match topic.map_or(Verdict::Accept, |topic| judge_keys(publish, topic)) {
+    let rejection = match topic.map_or(Verdict::Accept, |topic| judge_keys(publish, topic, leader))
+    {
         Verdict::Accept => return Ok(()),
         Verdict::Undecided => Rejection::SlotPaused,
         Verdict::Narrow(_) => Rejection::PartitionerUndecided,

@@ -18,6 +18,7 @@ use super::cutovers::Cutovers;
 use super::fetch::{Fetches, Sources};
 use super::held::{Appenders, HeldWrites, OffsetCommit, Write};
 use super::host::{Host, LogEvent};
+use super::inheritance::Inheritance;
 use super::lookups::Lookups;
 use super::pins::reference_bounds;
 use super::placements::{Placements, Released};
@@ -62,6 +63,7 @@ pub(super) struct Subsystems {
     pub catalogs: Host<Catalog>,
     pub transactions: Host<transaction::Coordinator>,
     placements: Placements,
+    inheritance: Inheritance,
     held: HeldWrites,
     pub tier: Tier,
     scrubber: Scrubber,
@@ -89,6 +91,7 @@ impl Subsystems {
             catalogs: Host::new(()),
             transactions: Host::new(()),
             placements: Placements::new(settings),
+            inheritance: Inheritance::default(),
             held: HeldWrites::new(settings.memory_bytes),
             tier: Tier::new(&env.settings),
             scrubber: Scrubber::default(),
@@ -257,6 +260,15 @@ impl Subsystems {
             Caller::ShareCursor(source) => self
                 .share_cursors
                 .on_response(source, result, partitions, cx),
+            Caller::Inheritance(added) => {
+                if let Some(messages) = self.inheritance.on_response(added, result, cx) {
+                    if let Err(rejection) = self.producers.inherit(added, messages, partitions, cx)
+                    {
+                        self.placements.reject(added, rejection);
+                    }
+                    self.release_placed(cx);
+                }
+            }
             Caller::Purge(catalog) => {
                 let is_released = matches!(
                     result,
@@ -308,11 +320,14 @@ impl Subsystems {
 
     /// The entry of every publish. It waits for its topic's partitioner if necessary, and then for any confirmations.
     fn on_publish(&mut self, id: RequestId, publish: Publish, cx: &mut CoreContext) {
+        let partition = publish.partition;
         if !self.placements.concerns(&publish) {
             self.append_or_hold(id, publish, cx);
         } else if let Some(released) = self.placements.admit(id, publish, &mut self.partitions, cx)
         {
             self.on_placed(released, cx);
+        } else {
+            self.inheritance.start(partition, &self.partitions, cx);
         }
     }
 
@@ -329,6 +344,9 @@ impl Subsystems {
         for released in self.placements.release(&mut self.partitions, cx) {
             self.on_placed(released, cx);
             self.deliver_events(cx);
+        }
+        for partition in self.placements.waiting() {
+            self.inheritance.start(partition, &self.partitions, cx);
         }
     }
 
@@ -474,7 +492,7 @@ impl Subsystems {
             if let Applied::PartitionsAdded(first) = part
                 && let Some(topic) = cx.env.image.topic(first.topic)
             {
-                self.cutovers.start(topic, &self.partitions, cx);
+                self.cutovers.start(topic, &mut self.partitions, cx);
             }
             if let Applied::TopicDeleted(topic) = part {
                 self.coordinators
@@ -545,7 +563,7 @@ impl Subsystems {
             self.expire_calls(cx);
             self.coordinators.maintain(&mut self.partitions, cx);
             self.shares.maintain(&mut self.partitions, cx);
-            self.cutovers.maintain(&self.partitions, cx);
+            self.cutovers.maintain(&mut self.partitions, cx);
             self.placements.maintain(cx.now);
             self.fetches.expire_watches(cx.now);
             self.release_placed(cx);

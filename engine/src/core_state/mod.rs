@@ -13,7 +13,8 @@
 //! | [`host`] | The internal logs that this core leads, with their state machines. |
 //! | [`coordinators`] | A host of group coordinators, and the limits that they share. |
 //! | [`shares`] | A host of retry logs, and the fetches that wait for them. |
-//! | [`placements`] | Publishes that wait until the partitioner of their topic is decided. |
+//! | [`placements`] | Publishes that wait until the partitioner of their topic is decided, or for the sources of their partition. |
+//! | [`inheritance`] | The queries with which added partitions learn the recent messages of their sources. |
 //! | [`held`] | Writes that wait for their transaction coordinator or for the pins of their payloads. |
 //! | [`calls`] | The requests that subsystems have sent to partition leaders, by owner. |
 //! | [`crate::tier`] | Uploads, sweeps and the cache of remote reads. |
@@ -39,6 +40,7 @@ mod envelope;
 mod fetch;
 mod held;
 mod host;
+mod inheritance;
 mod lookups;
 mod pins;
 mod placements;

@@ -1,5 +1,7 @@
 //! Holds a publish until its topic's candidate partitioners are narrowed to those that agree with its keys
-//! ([`crate::metadata::placement`]), and reports the producers that agree with none.
+//! ([`crate::metadata::placement`]), and reports the producers that agree with none. A publish to an added partition also
+//! waits here for the recent messages of the sources ([`super::inheritance`]), and for the end of the pause if its retry
+//! could be overtaken.
 //!
 //! Unlike a write in [`super::held`], such a publish makes no call, and holds back all producers of its partition.
 //!
@@ -12,13 +14,14 @@ use alloc::vec::Vec;
 
 use super::CoreSettings;
 use super::cutovers::judge_keys;
+use super::inheritance::is_lacking;
 use crate::context::{Context, PartitionEffect};
 use crate::effect::Report;
 use crate::fairness::SharedLimit;
 use crate::ids::{PartitionId, TenantId, TopicId};
 use crate::log::VerifiedBatch;
-use crate::metadata::TopicTag;
 use crate::metadata::placement::{RecentConflict, Verdict};
+use crate::metadata::{Image, Topic, TopicTag};
 use crate::partition::{Partitions, Replica};
 use crate::partitioner::PartitionerConflict;
 use crate::producer::SequenceCheck;
@@ -50,6 +53,8 @@ struct Held {
     publish: Publish,
     tenant: TenantId,
     expires_at: Monotonic,
+    /// Set once the publish has waited in vain.
+    rejection: Option<Rejection>,
 }
 
 /// A publish that is not held, or no longer.
@@ -72,10 +77,19 @@ impl Placements {
 
     /// Whether [`Self::admit`] could hold or report the publish.
     pub fn concerns(&self, publish: &Publish) -> bool {
-        publish
-            .key_check
-            .is_some_and(|check| check.hashes.is_some())
-            || self.held.contains_key(&publish.partition)
+        publish.key_check.is_some() || self.held.contains_key(&publish.partition)
+    }
+
+    /// The partitions that have held publishes.
+    pub fn waiting(&self) -> impl Iterator<Item = PartitionId> {
+        self.held.keys().copied()
+    }
+
+    /// Makes the next [`Self::release`] reject the held publishes of a partition.
+    pub fn reject(&mut self, partition: PartitionId, rejection: Rejection) {
+        if let Some(first) = self.held.get_mut(&partition).and_then(VecDeque::front_mut) {
+            first.rejection = Some(rejection);
+        }
     }
 
     /// Holds a publish if necessary. Otherwise returns it.
@@ -87,7 +101,8 @@ impl Placements {
         cx: &mut Context,
     ) -> Option<Released> {
         let partition = publish.partition;
-        if !self.held.contains_key(&partition) && !self.must_wait(&publish, partitions, cx) {
+        if !self.held.contains_key(&partition) && self.obstacle(&publish, partitions, cx).is_none()
+        {
             return Some(Released {
                 id,
                 publish,
@@ -108,6 +123,7 @@ impl Placements {
             expires_at: publish.deadline.min(cx.now.plus_ms(HOLD_MS_MAX)),
             publish,
             tenant,
+            rejection: None,
         });
         None
     }
@@ -118,13 +134,16 @@ impl Placements {
         for (partition, mut queue) in core::mem::take(&mut self.held) {
             let mut rejection = None;
             while let Some(held) = queue.pop_front() {
-                if rejection.is_none() && self.must_wait(&held.publish, partitions, cx) {
+                rejection = rejection.or(held.rejection);
+                if rejection.is_none()
+                    && let Some(obstacle) = self.obstacle(&held.publish, partitions, cx)
+                {
                     if cx.now < held.expires_at {
                         queue.push_front(held);
                         self.held.insert(partition, queue);
                         break;
                     }
-                    rejection = Some(Rejection::PartitionerUndecided);
+                    rejection = Some(obstacle);
                 }
                 self.limit.release(held.tenant, cost(&held.publish));
                 released.push(Released {
@@ -143,38 +162,37 @@ impl Placements {
         self.next_reports.retain(|_, next| *next > now);
     }
 
-    /// Whether the candidates must be narrowed before the publish. Proposes that, or records a conflict.
-    fn must_wait(
+    /// Why the publish must wait, as the error for a timeout. Proposes to narrow the candidates, or records a conflict.
+    fn obstacle(
         &mut self,
         publish: &Publish,
         partitions: &mut Partitions,
         cx: &mut Context,
-    ) -> bool {
+    ) -> Option<Rejection> {
         let env = cx.env;
-        let Some(topic) = env.image.topic(publish.partition.topic) else {
-            return false;
-        };
-        let verdict = judge_keys(publish, topic);
-        if !matches!(verdict, Verdict::Narrow(_) | Verdict::Conflict(_)) || env.is_stopping {
-            return false;
+        let topic = env.image.topic(publish.partition.topic)?;
+        let leader = partitions.get_mut(publish.partition)?;
+        let verdict = judge_keys(publish, topic, leader);
+        let awaits_sources = awaits_sources(publish, topic, leader, &env.image);
+        let is_concerned =
+            awaits_sources || matches!(verdict, Verdict::Narrow(_) | Verdict::Conflict(_));
+        if !is_concerned || env.is_stopping || !may_append(publish, leader, cx) {
+            return None;
         }
-        let replica = partitions.get_mut(publish.partition);
-        let Some(leader) = replica.filter(|replica| may_append(publish, replica, cx)) else {
-            return false;
-        };
         match verdict {
             Verdict::Narrow(remaining) => {
                 let tag = topic.tag();
                 if self.proposed.insert(topic.id, tag) != Some(tag) {
                     cx.emit(PartitionEffect::Propose(topic.narrowing(remaining)));
                 }
-                true
+                Some(Rejection::PartitionerUndecided)
             }
             Verdict::Conflict(conflict) => {
                 self.record(conflict, &topic.name, leader, cx);
-                false
+                None
             }
-            _ => false,
+            Verdict::Moved => None,
+            Verdict::Accept | Verdict::Undecided => Some(Rejection::SlotPaused),
         }
     }
 
@@ -196,6 +214,21 @@ impl Placements {
             cx.report(report);
         }
     }
+}
+
+/// Whether the publish is for an added partition, and waits for something that depends on its sources.
+fn awaits_sources(publish: &Publish, topic: &Topic, leader: &Replica, image: &Image) -> bool {
+    let index = publish.partition.partition.get();
+    if !topic
+        .slot_map
+        .as_ref()
+        .is_some_and(|map| map.is_paused(index))
+    {
+        return is_lacking(leader, image);
+    }
+    // Such a producer is not told the leader of a paused partition, so its broker's image is ahead of this one.
+    let has_grace = publish.key_check.is_some_and(|check| check.grace_ms > 0);
+    has_grace && publish.batches.start().is_none()
 }
 
 /// Whether the replica could append the publish. Otherwise its keys say nothing about the topic's producers.

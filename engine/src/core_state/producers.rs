@@ -1,5 +1,10 @@
 //! Admits publishes, and enforces the limits on producer state that span a core's partitions.
 
+use alloc::vec::Vec;
+
+use corelog_batch::Codec;
+
+use super::inheritance::is_lacking;
 use crate::admission::{RequestClass, admit};
 use crate::context::Context;
 use crate::disk::DiskLevel;
@@ -10,7 +15,10 @@ use crate::limits::{PRODUCERS_PER_PARTITION_MAX, REJECTED_BATCHES_PER_CORE_MAX};
 use crate::metadata::Image;
 use crate::mutations::{Rule, holds};
 use crate::partition::{Partitions, Replica, Waiter};
-use crate::producer::{BatchStart, ProducerBudget, ProducerMemory, RejectedBatches};
+use crate::producer::{
+    BatchStart, ProducerBudget, ProducerMemory, RecentMessage, RejectedBatches, RepeatedRecord,
+    SequenceCheck, has_dead_letters,
+};
 use crate::rejection::Rejection;
 use crate::request::{Publish, RequestId};
 use crate::time::{Monotonic, Now};
@@ -54,8 +62,10 @@ impl ProducerAdmission {
         };
         let follows_redirect = !self.rejected.is_empty()
             && start.is_some_and(|start| self.rejected.follows_redirect(partition, start, cx.now));
+        let replica_count = partitions.iter().len();
         let result = self.admit(&publish, partitions, cx).and_then(|replica| {
-            replica.append_as_leader(publish.batches, waiter, deadline, cx)?;
+            let repeated = self.deduplicate(&publish, replica, replica_count, &cx.env.image)?;
+            replica.append_as_leader(publish.batches, repeated, waiter, deadline, cx)?;
             // A duplicate of a committed batch completes immediately.
             replica.complete_committed(cx);
             Ok(())
@@ -120,6 +130,9 @@ impl ProducerAdmission {
         if publish.batches.mirror_source().is_none() {
             super::cutovers::check_keys(publish, replica, &cx.env.image)?;
         }
+        if let Some(check) = publish.key_check {
+            replica.grace.on_publish(check, cx.now);
+        }
         if let Some(start) = publish.batches.start() {
             let is_new = !replica.producers().contains(start.producer.id);
             // A new producer may start at any sequence, but must not overtake its rejected batch.
@@ -154,6 +167,81 @@ impl ProducerAdmission {
             }
         }
         Ok(replica)
+    }
+
+    /// Finds the records of a publish that are in the deduplication window, and checks that the others fit into it.
+    fn deduplicate(
+        &mut self,
+        publish: &Publish,
+        leader: &mut Replica,
+        replica_count: usize,
+        image: &Image,
+    ) -> Result<Vec<RepeatedRecord>, Rejection> {
+        let batches = &publish.batches;
+        if leader.store.deduplication_window_ms == 0 || batches.mirror_source().is_some() {
+            return Ok(Vec::new());
+        }
+        let [batch] = batches.batches() else {
+            return Err(Rejection::InvalidRecord);
+        };
+        let header = &batch.header;
+        if has_dead_letters(header) {
+            return Ok(Vec::new());
+        }
+        // The receiving core has not applied the window yet, and has left the batch compressed.
+        if !batches.uses_codec(Codec::None) {
+            return Err(Rejection::Overloaded);
+        }
+        self.track(leader);
+        let table = leader.producers();
+        let find = |first| {
+            let partition = publish.partition.partition;
+            (table.recent()).find_repeated(header, batches.bytes(), partition, first)
+        };
+        match table.check(header) {
+            SequenceCheck::NoProducerId | SequenceCheck::Next | SequenceCheck::UnknownProducer => {}
+            // The response to a retry lists the records that the first attempt has left out.
+            SequenceCheck::Duplicate(original) => return Ok(find(original.first_offset).0),
+            _ => return Ok(Vec::new()),
+        }
+        if header.attributes.is_transactional() {
+            return Err(Rejection::TransactionNotDeduplicated);
+        }
+        if is_lacking(leader, image) {
+            return Err(Rejection::SlotPaused);
+        }
+        let (repeated, new) = find(leader.log().end());
+        if !self.budget.admits_messages(table, new, replica_count) {
+            return Err(Rejection::DeduplicationWindowFull);
+        }
+        Ok(repeated)
+    }
+
+    /// Gives an added partition the recent messages of its sources, if they fit.
+    pub fn inherit(
+        &mut self,
+        id: PartitionId,
+        messages: Vec<RecentMessage>,
+        partitions: &mut Partitions,
+        cx: &Context,
+    ) -> Result<(), Rejection> {
+        let replica_count = partitions.iter().len();
+        // The replica may have been closed or reset since it asked.
+        let is_waiting = |replica: &&mut Replica| {
+            replica.check_appendable().is_ok() && is_lacking(replica, &cx.env.image)
+        };
+        let Some(replica) = partitions.get_mut(id).filter(is_waiting) else {
+            return Ok(());
+        };
+        if !self
+            .budget
+            .admits_messages(replica.producers(), messages.len(), replica_count)
+        {
+            return Err(Rejection::DeduplicationWindowFull);
+        }
+        replica.store.producers_mut().recent_mut().inherit(messages);
+        self.track(replica);
+        Ok(())
     }
 
     /// Rejects a producer that is new to the partition if another tenant owns its id, and throttles it

@@ -202,7 +202,15 @@ impl Replica {
         let log_time_ms = self.store.log.last_append_ms();
         let start = self.store.log.start();
         self.store.prune_transactions();
+        let window_ms = self.store.deduplication_window_ms;
         let producers = self.store.producers_mut();
+        // `idle_before_ms` ignores a forward step of the clock, which would cut the window short.
+        let steady_ms = now
+            .wall
+            .0
+            .min(idle_before_ms.saturating_add(settings.config.producer_horizon_ms));
+        let recent = producers.recent_mut();
+        recent.expire(steady_ms.saturating_sub(window_ms), env.now.wall.0);
         // Expiry follows the log's append time, so a period without appends does not expire any producer.
         let expired_before_ms = log_time_ms.saturating_sub(settings.producer_expiry_ms);
         producers.tick(end, cx.now, settings.config.producer_horizon_ms);

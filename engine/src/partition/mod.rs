@@ -33,6 +33,7 @@ mod election;
 mod epochs;
 mod follower;
 pub mod gaps;
+mod grace;
 mod idle;
 mod leader;
 mod lifecycle;
@@ -113,6 +114,7 @@ pub struct Replica {
     pub(crate) store: Store,
     pub(crate) readers: readers::Readers,
     pub(crate) gaps: gaps::Gaps,
+    pub(crate) grace: grace::Grace,
     role: Role,
     publishes: Publishes,
     final_rejections: FinalRejections,
@@ -224,6 +226,7 @@ impl Replica {
             .with_floor(floor);
         let mut store = Store::new(partition, log, metadata.leader_epoch, replica.initialized);
         store.set_unreplicated(is_unreplicated);
+        store.deduplication_window_ms = topic.settings.deduplication_window_ms();
         store.refresh_tiering(env);
         Self {
             store,
@@ -240,6 +243,7 @@ impl Replica {
             compaction: Compaction::default(),
             readers: readers::Readers::default(),
             gaps: gaps::Gaps::default(),
+            grace: grace::Grace::default(),
             agreement: None,
             last_read_at: None,
             recent_conflict: None,

@@ -15,7 +15,7 @@ use crate::encoding::byte_strings;
 use crate::ids::{BrokerId, CoreIndex, LeaderEpoch, Offset, PartitionId};
 use crate::log::EpochEnd;
 use crate::metadata::{Durability, Isolation, OffsetQuery};
-use crate::producer::{AbortedTransaction, TransactionRef};
+use crate::producer::{AbortedTransaction, RepeatedRecord, TransactionRef};
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
 
@@ -54,7 +54,7 @@ pub struct Publish {
 }
 
 /// The acknowledgment of a stored publish.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Published {
     /// The offset of the first record. For a duplicate, the offset of the original.
     #[n(0)]
@@ -77,6 +77,9 @@ pub struct Published {
     /// What the publish waited for.
     #[n(6)]
     pub stages: StageTimes,
+    /// The records that the deduplication window has left out, by ascending index. The others keep their offsets.
+    #[cbor(n(7), skip_if = "Vec::is_empty")]
+    pub repeated: Vec<RepeatedRecord>,
 }
 
 /// What a publish waited for on its leader's core, in microseconds.

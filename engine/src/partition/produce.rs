@@ -5,6 +5,7 @@
 //!    its end offset and `min.insync.replicas` is met, or when the replica can no longer commit it.
 
 use alloc::collections::VecDeque;
+use alloc::vec::Vec;
 
 use super::leader::LeaderState;
 use super::store::Store;
@@ -17,7 +18,7 @@ use crate::limits::{PUBLISHES_WAITING_PER_PARTITION_MAX, STAGED_BYTES_PER_PARTIT
 use crate::metadata::{Durability, Setting, TimestampType, TopicSettings};
 use crate::mutations::{Rule, holds};
 use crate::partition::operation::{Published, StageTimes};
-use crate::producer::{BatchMetadata, BatchStart, SequenceCheck};
+use crate::producer::{BatchMetadata, BatchStart, RepeatedRecord, SequenceCheck};
 use crate::rejection::{Rejection, ReplicaCount};
 use crate::time::Monotonic;
 
@@ -33,7 +34,7 @@ pub(crate) enum Waiter {
 }
 
 /// An appended or duplicate publish that is waiting to be committed.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub(super) struct PendingPublish {
     /// The offset that the high watermark must reach.
     end: Offset,
@@ -65,7 +66,7 @@ impl PendingPublish {
         };
         Published {
             stages,
-            ..self.published
+            ..self.published.clone()
         }
     }
 
@@ -175,35 +176,50 @@ impl Publishes {
         ReplicaCount::check(1 + live.count(), required)
     }
 
-    /// Appends `batches` unless they are a duplicate, and queues the response.
+    /// Appends `batches` without the `repeated` records unless they are a duplicate, and queues the response.
     pub fn accept(
         &mut self,
         store: &mut Store,
         batches: VerifiedBatches,
+        repeated: Vec<RepeatedRecord>,
         waiter: Waiter,
         deadline: Monotonic,
         cx: &mut Context,
     ) -> Result<(), Rejection> {
         let start = batches.start();
         let original = check_sequence(store, &batches, cx)?;
-        let (first_offset, append_time_ms) = match original {
+        // An idempotent producer needs its sequences in the log, even if none of the records is new.
+        let is_repetition = start.is_none() && repeated.len() as u64 == batches.record_count();
+        let is_full = self.pending.len() >= PUBLISHES_WAITING_PER_PARTITION_MAX;
+        let (first_offset, end, append_time_ms) = match (original, repeated.first()) {
             // The producer has retried after a timeout or a lost response. The original may not be committed yet, so
             // the retry waits for the same offset.
-            Some(original) => {
+            (Some(original), _) => {
                 cx.counters.duplicate_publishes += 1;
-                (original.first_offset, None)
+                (original.first_offset, original.end_offset(), None)
             }
-            None => {
+            _ if is_full => return Err(Rejection::Overloaded),
+            // The same holds for repeated messages. Those of a source are below its cutover offset, which is committed.
+            (None, Some(first)) if is_repetition => {
+                let own = repeated
+                    .iter()
+                    .filter(|record| record.partition == store.partition.partition);
+                let end = own.map(|record| record.offset.plus(1)).max();
+                (first.offset, end.unwrap_or(Offset::ZERO), None)
+            }
+            (None, _) => {
                 let staged = store.log.staged_bytes() + batches.bytes().len() as u64;
-                if staged > STAGED_BYTES_PER_PARTITION_MAX as u64
-                    || self.pending.len() >= PUBLISHES_WAITING_PER_PARTITION_MAX
-                {
+                if staged > STAGED_BYTES_PER_PARTITION_MAX as u64 {
                     return Err(Rejection::Overloaded);
                 }
-                store.append(batches, self.timestamp_type, cx)
+                let batches = batches.without(&repeated)?;
+                let (first, append_time_ms) = store.append(batches, self.timestamp_type, cx);
+                (first, store.log.end(), append_time_ms)
             }
         };
-        let end = original.map_or(store.log.end(), |original| original.end_offset());
+        if original.is_none() {
+            cx.counters.duplicate_messages += repeated.len() as u64;
+        }
         let published = Published {
             first_offset,
             log_start_offset: store.log_start(),
@@ -212,6 +228,7 @@ impl Publishes {
             durability: self.durability,
             is_duplicate: original.is_some(),
             stages: Default::default(),
+            repeated,
         };
         let pending = PendingPublish {
             end,

@@ -7,9 +7,10 @@ use minicbor::{Decode, Encode};
 use super::Replica;
 use super::mirror::MirrorPosition;
 use super::readers::RecentStarts;
+use crate::ids::Offset;
 use crate::load::HotKey;
 use crate::metadata::placement::RecentConflict;
-use crate::producer::{ActiveProducer, OpenTransaction};
+use crate::producer::{ActiveProducer, OpenTransaction, RecentMessage};
 use crate::request_table::{RetrySafety, Rules, requests};
 use crate::tenant::TopicAccess;
 use crate::time::Monotonic;
@@ -62,6 +63,24 @@ requests! {
         access: TopicAccess::Read,
         retry: RetrySafety::ReadOnly,
     }
+
+    /// The partition's own messages in its deduplication window that are below an offset.
+    #[n(6)]
+    ListRecentMessages(#[n(0)] end: Offset) -> RecentMessageList {
+        access: TopicAccess::Read,
+        retry: RetrySafety::ReadOnly,
+    }
+}
+
+/// The response to [`Query::ListRecentMessages`].
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct RecentMessageList {
+    /// The messages, in offset order.
+    #[n(0)]
+    pub messages: Vec<RecentMessage>,
+    /// The list is complete and committed up to this offset.
+    #[n(1)]
+    pub high_watermark: Offset,
 }
 
 impl Query {
@@ -77,6 +96,13 @@ impl Query {
             Self::DescribeHotKeys => {
                 QueryResponse::DescribeHotKeys(leader.store.meter.hot_keys().to_vec())
             }
+            Self::ListRecentMessages(end) => QueryResponse::ListRecentMessages(RecentMessageList {
+                messages: leader
+                    .producers()
+                    .recent()
+                    .below(leader.partition().partition, end),
+                high_watermark: leader.high_watermark(),
+            }),
             Self::DescribeMirror => QueryResponse::DescribeMirror(leader.mirror_position()),
             Self::DescribeConflict => QueryResponse::DescribeConflict(leader.recent_conflict),
             Self::DescribeReaders => {

@@ -1,5 +1,7 @@
 //! Admits the requests that modify a partition, and passes them to `Publishes`, `FinalRejections` and `Deletions`.
 
+use alloc::vec::Vec;
+
 use super::produce::Waiter;
 use super::{PartitionEvent, Replica};
 use crate::batch_validation::VerifiedBatches;
@@ -8,6 +10,7 @@ use crate::ids::{Offset, RequestId};
 use crate::log::LogPhase;
 use crate::mutations::{Rule, holds};
 use crate::partition::operation::Publish;
+use crate::producer::RepeatedRecord;
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
 
@@ -81,7 +84,7 @@ impl Replica {
             .check_min_insync(&self.store, &self.role, env)
     }
 
-    /// Appends `batches` unless they are a duplicate. `waiter` gets its response once they are
+    /// Appends `batches` without the `repeated` records, unless they are a duplicate. `waiter` gets its response once they are
     /// committed.
     ///
     /// # Errors
@@ -90,6 +93,7 @@ impl Replica {
     pub(crate) fn append_as_leader(
         &mut self,
         batches: VerifiedBatches,
+        repeated: Vec<RepeatedRecord>,
         waiter: Waiter,
         deadline: Monotonic,
         cx: &mut Context,
@@ -104,7 +108,7 @@ impl Replica {
         }
         self.start_if_deferred(cx);
         self.publishes
-            .accept(&mut self.store, batches, waiter, deadline, cx)?;
+            .accept(&mut self.store, batches, repeated, waiter, deadline, cx)?;
         if !self.is_unreplicated() {
             cx.scheduler.mark_dirty(self.store.partition);
         }

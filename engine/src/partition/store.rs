@@ -71,6 +71,8 @@ pub(crate) struct Store {
     /// The epoch that the replica leads, or the newest one that it has seen.
     pub(super) epoch: LeaderEpoch,
     producers: ProducerTable,
+    /// The topic's `corelog.deduplication.window.ms`.
+    pub(crate) deduplication_window_ms: u64,
     /// Batches that recovery scans above the producer snapshot, before that snapshot is available.
     scanned_producers: ProducerTable,
     /// The transactions of the snapshot and the scanned batches, once recovery has found a transactional batch.
@@ -110,6 +112,7 @@ impl Store {
             drive: DriveIndex::default(),
             epoch,
             producers: ProducerTable::default(),
+            deduplication_window_ms: 0,
             scanned_producers: ProducerTable::default(),
             scanned_transactions: None,
             reset_producers: None,
@@ -336,7 +339,7 @@ impl Store {
         &self.producers
     }
 
-    /// The producer table, for eviction.
+    /// The producer table, for eviction and for the messages of sources.
     pub(crate) fn producers_mut(&mut self) -> &mut ProducerTable {
         &mut self.producers
     }
@@ -378,6 +381,10 @@ impl Store {
             self.producers
                 .transactions_mut()
                 .record(&batch.header, bytes, first);
+            if self.deduplication_window_ms > 0 {
+                let recent = self.producers.recent_mut();
+                recent.record(&batch.header, bytes, first, now.wall.0);
+            }
             first = first.plus(u64::from(batch.header.last_offset_delta.unsigned_abs()) + 1);
         }
         let appended = self.log.append(batches.into_buffer(), self.epoch, now);
@@ -427,6 +434,11 @@ impl Store {
             self.producers
                 .transactions_mut()
                 .record(&batch.header, &batch.bytes, batch.first);
+            if self.deduplication_window_ms > 0 && holds(Rule::RecentMessagesReplicated) {
+                let appended_ms = append_time_ms.min(now.wall.0);
+                let recent = self.producers.recent_mut();
+                recent.record(&batch.header, &batch.bytes, batch.first, appended_ms);
+            }
             tail_bytes += batch.bytes.len();
             let records = batch.header.record_count.unsigned_abs().into();
             self.meter.record(records, batch.bytes.len(), cx.now);
@@ -584,6 +596,7 @@ impl Store {
         // The append time of a scanned batch is unknown. Overestimate it so that the producer does
         // not expire early.
         let last_append_ms = self.log.last_append_ms().max(now.wall.0);
+        let deduplicates = self.deduplication_window_ms > 0;
         let snapshot = self.log.recovering_snapshot();
         let transactions = &mut self.scanned_transactions;
         let mut on_scanned = |header: &BatchHeader, batch: &[u8]| {
@@ -602,6 +615,11 @@ impl Store {
                 }
                 let epoch = LeaderEpoch::from_wire(header.leader_epoch).unwrap_or(self.epoch);
                 scanned.replay(header, first, epoch, last_append_ms);
+                if deduplicates {
+                    scanned
+                        .recent_mut()
+                        .record(header, batch, first, now.wall.0);
+                }
             }
         };
         let disk = cx.disk_without_poll();

@@ -1,5 +1,7 @@
 //! A replica's part in transactions ([`crate::transaction`]): their first write, their markers and isolated reads.
 
+use alloc::vec::Vec;
+
 use corelog_batch::transaction::EndMarker;
 
 use super::produce::Waiter;
@@ -179,6 +181,7 @@ impl Replica {
                 durability: self.publishes.durability(),
                 is_duplicate: true,
                 stages: Default::default(),
+                repeated: Vec::new(),
             };
             cx.acknowledge(id, Ok(Acknowledgment::Published(published)));
             return Ok(());
@@ -210,6 +213,7 @@ impl Replica {
         let batches = VerifiedBatches::from_internal(batch.ok_or(Rejection::InvalidRequest)?);
         self.append_as_leader(
             batches,
+            Vec::new(),
             Waiter::Request(id),
             cx.now.plus_ms(MARKER_TIMEOUT_MS),
             cx,

@@ -16,9 +16,10 @@ use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::ProducerTable;
 use super::eviction::Oldest;
+use super::recent::MESSAGES_PER_ENTRY;
 use crate::ids::{PartitionId, TopicId};
 use crate::invariants::{Checker, invariant, invariant_eq};
-use crate::limits::PRODUCERS_PER_PARTITION_MAX;
+use crate::limits::{PRODUCERS_PER_PARTITION_MAX, RECENT_MESSAGES_PER_PARTITION_MAX};
 use crate::time::{Monotonic, Now};
 
 /// Estimated memory of one entry, in bytes: five batches, and slots in a half-full B-tree and in the eviction order.
@@ -33,6 +34,8 @@ struct TableUsage {
     entries: usize,
     /// The part of `entries` that transactions take.
     transaction_entries: usize,
+    /// The part of `entries` that recent messages take.
+    message_entries: usize,
     /// A lower bound of [`ProducerTable::oldest`].
     oldest: Oldest,
 }
@@ -47,6 +50,8 @@ pub struct ProducerBudget {
     tables: BTreeMap<PartitionId, TableUsage>,
     /// The part of `used` that transactions take.
     transactions_used: usize,
+    /// The part of `used` that recent messages take.
+    messages_used: usize,
     by_age: BTreeSet<(Oldest, PartitionId)>,
     /// The number of entries of each topic that has any.
     by_topic: BTreeMap<TopicId, usize>,
@@ -74,6 +79,7 @@ impl ProducerBudget {
             used: 0,
             tables: BTreeMap::new(),
             transactions_used: 0,
+            messages_used: 0,
             by_age: BTreeSet::new(),
             by_topic: BTreeMap::new(),
             clock_offsets_ms: [i128::MAX; 2],
@@ -100,15 +106,22 @@ impl ProducerBudget {
             return self.release(partition);
         };
         let known = self.tables.get(&partition);
-        if known.is_some_and(|known| known.entries == table.entries() && known.oldest <= oldest) {
+        let message_entries = table.recent().entries();
+        let is_current = |known: &TableUsage| {
+            (known.entries, known.message_entries) == (table.entries(), message_entries)
+                && known.oldest <= oldest
+        };
+        if known.is_some_and(is_current) {
             return;
         }
         self.release(partition);
         let usage = TableUsage {
             entries: table.entries(),
             transaction_entries: table.transactions().entries(),
+            message_entries,
             oldest,
         };
+        self.messages_used += message_entries;
         self.transactions_used += usage.transaction_entries;
         self.tables.insert(partition, usage);
         self.by_age.insert((oldest, partition));
@@ -120,6 +133,7 @@ impl ProducerBudget {
     pub fn release(&mut self, partition: PartitionId) {
         if let Some(usage) = self.tables.remove(&partition) {
             self.transactions_used -= usage.transaction_entries;
+            self.messages_used -= usage.message_entries;
             self.by_age.remove(&(usage.oldest, partition));
             self.used -= usage.entries;
             let entries = self.by_topic.entry(partition.topic).or_default();
@@ -166,6 +180,17 @@ impl ProducerBudget {
             || table.transactions().entries() <= self.capacity / replicas.max(1) / 8
     }
 
+    /// Whether `table` may remember `count` more messages. Those of all tables can take half of the capacity, of which
+    /// a quarter is kept for the tables that have less than an equal share of it.
+    pub fn admits_messages(&self, table: &ProducerTable, count: usize, replicas: usize) -> bool {
+        let added = count.div_ceil(MESSAGES_PER_ENTRY);
+        let eighth = self.capacity / 8;
+        let has_memory = self.messages_used + added <= 3 * eighth
+            || table.recent().entries() + added <= eighth / replicas.max(1);
+        count == 0
+            || (has_memory && table.recent().len() + count <= RECENT_MESSAGES_PER_PARTITION_MAX)
+    }
+
     /// Whether `table` may remember the marker of another producer that has written nothing to it. Only such markers count,
     /// because they expire within two horizons, whereas aborted ranges could delay a marker indefinitely. Together they
     /// stay below the half of the capacity from which [`Self::admits_transaction`] rejects.
@@ -193,6 +218,7 @@ impl ProducerBudget {
     pub(crate) fn check_invariants(&self, checker: &mut Checker) {
         let mut used = 0;
         let mut transactions_used = 0;
+        let mut messages_used = 0;
         for (partition, usage) in checker.walk(&self.tables) {
             let is_indexed = self.by_age.contains(&(usage.oldest, *partition));
             invariant!(
@@ -202,9 +228,11 @@ impl ProducerBudget {
             );
             used += usage.entries;
             transactions_used += usage.transaction_entries;
+            messages_used += usage.message_entries;
         }
         invariant_eq!(4, self.by_age.len(), self.tables.len());
         invariant_eq!(4, self.used, used);
+        invariant_eq!(4, self.messages_used, messages_used);
         invariant_eq!(4, self.transactions_used, transactions_used);
         invariant_eq!(4, self.by_topic.values().sum::<usize>(), used);
     }

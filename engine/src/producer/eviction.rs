@@ -71,7 +71,7 @@ pub(super) enum Oldest {
     Idle,
     /// The time of its last append, in milliseconds since the Unix epoch.
     AppendedAt(u64),
-    /// Outboxes are never idle, but they count toward the budget.
+    /// Outboxes and recent messages are never idle, but they count toward the budget.
     OnlyOutboxes,
 }
 

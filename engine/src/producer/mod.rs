@@ -22,6 +22,7 @@ mod budget;
 mod eviction;
 mod markers;
 mod order;
+mod recent;
 mod rejections;
 mod snapshot;
 mod transactions;
@@ -45,6 +46,8 @@ pub use markers::{
     ABORTED_MAX, AbortedTransaction, Marker, OpenTransaction, Outcome, Protocol, TransactionRef,
     aborted_in,
 };
+pub(crate) use recent::has_dead_letters;
+pub use recent::{RecentMessage, RecentMessages, RepeatedRecord};
 pub use rejections::{BatchStart, ConnectionOrder, REJECTION_TTL_MS, RejectedBatches, Submission};
 pub use snapshot::{SNAPSHOT_BYTES_MAX, SnapshotError};
 pub use transactions::TransactionTable;
@@ -138,6 +141,7 @@ pub struct ProducerTable {
     /// Producers added since the last checkpoint.
     added: usize,
     transactions: TransactionTable,
+    recent: RecentMessages,
 }
 
 /// The producer id and epoch of a batch, or `None` if it has no sequence: its producer is not
@@ -317,6 +321,7 @@ impl ProducerTable {
             state.older = state.older.filter(|older| older.end_offset <= end);
         }
         self.transactions.truncate(end);
+        self.recent.truncate(end);
         self.reindex();
     }
 
@@ -327,8 +332,10 @@ impl ProducerTable {
         let mut table = Self {
             producers: self.producers.clone(),
             transactions: self.transactions.as_of(offset),
+            recent: self.recent.clone(),
             ..Self::default()
         };
+        table.recent.truncate(offset);
         table.producers.retain(|_, state| {
             state.truncate(offset);
             // All tracked batches may be uncommitted, and the producer then continues after the older ones.
@@ -344,6 +351,7 @@ impl ProducerTable {
     /// the log above a snapshot before it loads the snapshot.
     pub fn merge(&mut self, later: Self) {
         self.added += later.added;
+        self.recent.merge(later.recent);
         for (id, mut newer) in later.producers {
             match self.producers.get_mut(&id) {
                 Some(existing) if existing.epoch == newer.epoch => {
@@ -419,14 +427,24 @@ impl ProducerTable {
         self.producers.len()
     }
 
-    /// Whether the table has neither producers nor transactions.
+    /// Whether the table has no producers, transactions or recent messages.
     pub fn is_empty(&self) -> bool {
-        self.producers.is_empty() && self.transactions.is_empty()
+        self.producers.is_empty() && self.transactions.is_empty() && self.recent.is_empty()
     }
 
-    /// The size of the table with its transactions, in entries of [`ENTRY_BYTES`].
+    /// The size of the table with its transactions and recent messages, in entries of [`ENTRY_BYTES`].
     pub(crate) fn entries(&self) -> usize {
-        self.len() + self.transactions.entries()
+        self.len() + self.transactions.entries() + self.recent.entries()
+    }
+
+    /// The messages in the deduplication window. [`Self::record`] does not change them.
+    pub fn recent(&self) -> &RecentMessages {
+        &self.recent
+    }
+
+    /// See [`Self::recent`].
+    pub(crate) fn recent_mut(&mut self) -> &mut RecentMessages {
+        &mut self.recent
     }
 
     /// The transactions. They share the table's snapshot and truncation, but [`Self::record`] and [`Self::merge`] do not
@@ -456,6 +474,7 @@ impl ProducerTable {
         }
         self.recency.check_invariants(&self.producers, checker);
         self.transactions.check_invariants(checker);
+        self.recent.check_invariants(checker);
     }
 }
 

@@ -8,7 +8,7 @@ use core::fmt;
 
 use bytes::Bytes;
 
-use super::{BatchMetadata, OlderBatches, ProducerState, ProducerTable};
+use super::{BatchMetadata, OlderBatches, ProducerState, ProducerTable, RecentMessages};
 use crate::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Sequence};
 use crate::limits::{PRODUCER_BATCHES, PRODUCERS_PER_PARTITION_MAX};
 use crate::producer::TransactionTable;
@@ -24,10 +24,16 @@ pub const SNAPSHOT_BYTES_MAX: usize = HEADER_BYTES
     + PRODUCERS_PER_PARTITION_MAX
         * (PRODUCER_HEADER_BYTES + OLDER_BATCHES_BYTES + PRODUCER_BATCHES * BATCH_METADATA_BYTES)
     + 1
+    + 4
+    + RecentMessages::ENCODED_BYTES_MAX
     + TransactionTable::ENCODED_BYTES_MAX;
 const _: () = assert!(SNAPSHOT_BYTES_MAX <= crate::log::PRODUCERS_BYTES_MAX);
 
 const VERSION: u16 = 5;
+
+/// The bits of the byte that announces the optional sections.
+const HAS_TRANSACTIONS: u8 = 1;
+const HAS_RECENT_MESSAGES: u8 = 2;
 
 /// A snapshot could not be decoded.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,7 +90,14 @@ impl ProducerTable {
             }
         }
         let has_transactions = !self.transactions.is_empty();
-        out.push(u8::from(has_transactions));
+        let has_recent = !self.recent.is_empty();
+        let bit = |is_set, bit| if is_set { bit } else { 0 };
+        out.push(bit(has_transactions, HAS_TRANSACTIONS) | bit(has_recent, HAS_RECENT_MESSAGES));
+        if has_recent {
+            let encoded = crate::encoding::encode(&self.recent, 0);
+            out.extend_from_slice(&(encoded.len() as u32).to_be_bytes());
+            out.extend(encoded);
+        }
         if has_transactions {
             out.extend(crate::encoding::encode(&self.transactions, 0));
         }
@@ -117,7 +130,14 @@ impl ProducerTable {
             let (id, state) = input.producer()?;
             table.producers.insert(id, state);
         }
-        if input.flag()? {
+        let [sections] = input.take::<1>()?;
+        if sections > (HAS_TRANSACTIONS | HAS_RECENT_MESSAGES) {
+            return Err(input.malformed(format!("invalid sections {sections}")));
+        }
+        if sections & HAS_RECENT_MESSAGES != 0 {
+            table.recent = input.recent_messages()?;
+        }
+        if sections & HAS_TRANSACTIONS != 0 {
             let transactions = crate::encoding::decode(core::mem::take(&mut input.rest));
             table.transactions = transactions
                 .map_err(|error| input.malformed(format!("invalid transactions: {error}")))?;
@@ -163,6 +183,21 @@ impl Input<'_> {
         u32::try_from(value)
             .map(Sequence)
             .map_err(|_| self.malformed(format!("sequence {value} is negative")))
+    }
+
+    fn recent_messages(&mut self) -> Result<RecentMessages, SnapshotError> {
+        let bytes = u32::from_be_bytes(self.take()?) as usize;
+        let Some((encoded, rest)) = self.rest.split_at_checked(bytes) else {
+            return Err(self.malformed(format!("input ends in {bytes} bytes of recent messages")));
+        };
+        let mut recent: RecentMessages = crate::encoding::decode(encoded)
+            .map_err(|error| self.malformed(format!("invalid recent messages: {error}")))?;
+        if !recent.is_ordered() {
+            return Err(self.malformed("the recent messages are out of order".into()));
+        }
+        recent.reindex();
+        self.rest = rest;
+        Ok(recent)
     }
 
     fn producer(&mut self) -> Result<(ProducerId, ProducerState), SnapshotError> {

@@ -43,7 +43,7 @@ pub struct PublishContext {
     pub batch_bytes_max: usize,
     /// Maximum size of an inline record (key, payload, headers and id), in bytes.
     pub inline_bytes_max: usize,
-    /// Whether every message must have a key, because the topic is compacted.
+    /// Whether every message must have a key, because the topic is compacted or has a deduplication window.
     pub requires_keys: bool,
     /// The current time, used for messages without a timestamp.
     pub now: Wall,
@@ -384,7 +384,8 @@ fn check_record(record: &Record<'_>, context: &PublishContext) -> Option<Detaile
         return rejection(Rejection::WrongPartition, detail);
     }
     if context.requires_keys && record.key.as_deref().is_none() {
-        let detail = "message_key is required, because the topic is compacted";
+        let detail =
+            "message_key is required, because the topic is compacted or has a deduplication window";
         return rejection(Rejection::InvalidRecord, detail.to_owned());
     }
     let content_bytes = record.content_bytes();

@@ -102,6 +102,14 @@ fn apply_outcome(
 ) {
     match outcome {
         Ok(published) => {
+            let repeated = &published.repeated;
+            let found = repeated.binary_search_by_key(&offset_delta, |record| record.index.into());
+            if let Ok(index) = found {
+                view.status = api::PublishStatus::Duplicate.into();
+                view.partition = repeated[index].partition.get();
+                view.offset = Some(repeated[index].offset.get());
+                return;
+            }
             view.status = if published.is_duplicate {
                 api::PublishStatus::Duplicate
             } else {

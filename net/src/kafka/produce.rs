@@ -136,11 +136,20 @@ pub fn check_records(records: &[u8], version: i16) -> Result<(), Rejection> {
 /// Builds the result for a partition that stored the batch.
 pub fn partition_success(index: i32, published: &Published) -> PartitionProduceResponse {
     let append_time_ms = published.append_time_ms.map(i64::try_from);
+    let repeated = published
+        .repeated
+        .iter()
+        .map(|record| corelog_wire::RepeatedRecord {
+            batch_index: record.index.cast_signed(),
+            partition: record.partition.get().cast_signed(),
+            offset: record.offset.to_wire(),
+        });
     PartitionProduceResponse {
         index,
         base_offset: published.first_offset.to_wire(),
         log_append_time_ms: append_time_ms.and_then(Result::ok).unwrap_or(-1),
         log_start_offset: published.log_start_offset.to_wire(),
+        repeated_records: repeated.collect(),
         ..PartitionProduceResponse::default()
     }
 }

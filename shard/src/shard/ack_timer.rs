@@ -35,7 +35,7 @@ impl AckTimer {
     pub fn observe(&self, response: &RequestResult) {
         let results = match response {
             Ok(Response::PublishResults(results)) => results.as_slice(),
-            Ok(Response::Published(published)) => &[Ok(*published)],
+            Ok(Response::Published(published)) => &[Ok(published.clone())],
             _ => return,
         };
         let acknowledged = results.iter().flatten();

@@ -105,8 +105,8 @@ impl Shard {
             Some((Recipient::Group(responder), results)) => {
                 responder.send(Ok(Response::PublishResults(results)))
             }
-            Some((Recipient::Single(responder), results)) => {
-                responder.send(results[0].map(Response::Published))
+            Some((Recipient::Single(responder), mut results)) => {
+                responder.send(results.swap_remove(0).map(Response::Published))
             }
             None => {}
         }

@@ -106,6 +106,15 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
         !request.settings.is_empty() && describe().is_ok_and(has_unchecked_records);
     let retention = request.settings.get(RETENTION);
     let previous_retention_ms = retention.and_then(|_| retention_ms(&brokers, topic));
+    let checks_keys =
+        |topic: TopicDescription<'_>| topic.placement.is_some() && has_records(&topic);
+    if arguments.partitions.is_some() && describe().is_ok_and(checks_keys) {
+        output.note(&format!(
+            "running Java, librdkafka and franz-go producers of {topic} follow this change by themselves; other Kafka clients, an idle \
+             franz-go producer, and any producer during a failover can get INVALID_PARTITIONS for keys that move \
+             (docs/partitions.md#producers)"
+        ));
+    }
     let changed = brokers.call(&operations::change_topic(topic, &request).verbatim())?;
     let new_retention_ms = retention.and_then(|value| match value {
         Some(value) => parse_retention(value),

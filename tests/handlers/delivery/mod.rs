@@ -1,6 +1,7 @@
 //! Share groups, retries and dead letters, as specified in `docs/delivery.md`.
 
 mod dead_letters;
+mod deduplication;
 mod descriptions;
 mod forwarding;
 mod growth;

@@ -219,6 +219,14 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::StartTimedByLeader => (cutovers::RELEASE, GrownGroups),
         Rule::StartStored => (cutovers::NO_HISTORY, GrownGroups),
         Rule::MovedKeyRejected => (cutovers::MOVED_KEYS, Cutovers),
+        Rule::GraceBeforeOffset => (
+            cutovers::MOVED_KEYS,
+            Scripted("stale-producer-during-growth"),
+        ),
+        Rule::RecentMessagesReplicated | Rule::RecentMessagesInherited => (
+            scenarios::growth::STORED_ONCE,
+            Scripted("repeated-publishes"),
+        ),
         Rule::NarrowedBeforeAppend => (cutovers::ONE_PARTITION, Cutovers),
         Rule::DeadLetterPlaced => (cutovers::ONE_PARTITION, Delivery),
         Rule::SourcesCommitted => (cutovers::DRAINING, GrownGroups),

@@ -129,10 +129,12 @@ impl Core {
         }
         let pending = self.produces.remove(&recipient.correlation_id).unwrap();
         let results = pending.partitions.iter().map(|submitted| {
-            let published = pending.groups[submitted.group].results[submitted.position].unwrap();
+            let published = pending.groups[submitted.group].results[submitted.position]
+                .as_ref()
+                .unwrap();
             PartitionResult {
                 topic: 0,
-                response: partition_success(submitted.index, &published),
+                response: partition_success(submitted.index, published),
                 leader: None,
             }
         });

@@ -176,6 +176,9 @@ pub struct Receipt {
     pub durability: Durability,
     /// The generated message id. `None` if the caller supplied an id or generation is disabled.
     pub message_id: Option<MessageId>,
+    /// Whether the topic's deduplication window already had a message with this key and message id. The record was then not
+    /// stored again, and `partition` and `offset` are those of that message.
+    pub is_duplicate: bool,
 }
 
 /// A publish that failed or has an unknown outcome.
@@ -253,6 +256,16 @@ pub struct BatchOutcome {
     pub outcome: Outcome,
     pub(super) entries: Vec<PendingRecord>,
     pub(super) first_message_id: u128,
+    /// The records that the broker has left out, by ascending index.
+    pub(super) repeated: Vec<Repeated>,
+}
+
+/// A record of a batch, and the position of the stored message that it repeats.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Repeated {
+    pub index: i32,
+    pub partition: i32,
+    pub offset: i64,
 }
 
 impl BatchOutcome {
@@ -264,13 +277,19 @@ impl BatchOutcome {
     /// Iterates over the record outcomes in offset order, without allocating.
     pub fn records(&self) -> impl ExactSizeIterator<Item = RecordOutcome> + '_ {
         self.entries.iter().enumerate().map(|(index, entry)| {
+            let found =
+                (self.repeated).binary_search_by_key(&(index as i32), |record| record.index);
+            let original = found.ok().map(|found| &self.repeated[found]);
             let result = match &self.outcome {
                 Outcome::Stored {
                     base_offset,
                     durability,
                 } => Ok(Receipt {
-                    partition: self.partition,
-                    offset: base_offset.map(|base| base.saturating_add(index as i64)),
+                    partition: original.map_or(self.partition, |original| original.partition),
+                    offset: original
+                        .map(|original| original.offset)
+                        .or(base_offset.map(|base| base.saturating_add(index as i64))),
+                    is_duplicate: original.is_some(),
                     durability: *durability,
                     message_id: entry
                         .has_generated_id

@@ -102,6 +102,7 @@ impl ProducerCore {
                         outcome: Outcome::Failed(failure),
                         entries: vec![entry],
                         first_message_id: self.first_message_id,
+                        repeated: Vec::new(),
                     });
                 }
             }

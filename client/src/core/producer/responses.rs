@@ -2,7 +2,7 @@
 
 use corelog_wire::{ErrorCode, PartitionProduceResponse, ProduceResponse, WireString};
 
-use super::outcome::{BatchOutcome, Outcome, PublishFailure};
+use super::outcome::{BatchOutcome, Outcome, PublishFailure, Repeated};
 use super::partition_queue::{ClosedBatch, PartitionQueue, ProducerIdentity};
 use super::reroute::WRONG_PARTITION;
 use super::{PartitionKey, ProducerCore, ProducerIdState, SendId};
@@ -124,7 +124,16 @@ impl ProducerCore {
                     durability: durability.unwrap_or_default(),
                 };
                 self.metadata_refresh.attempts = 0;
+                let position = self.outcomes.len();
                 self.complete_in_flight(key, index, outcome);
+                if let Some(completed) = self.outcomes.get_mut(position) {
+                    let repeated = response.repeated_records.iter().map(|record| Repeated {
+                        index: record.batch_index,
+                        partition: record.partition,
+                        offset: record.offset,
+                    });
+                    completed.repeated = repeated.collect();
+                }
             }
             ErrorCode::PRODUCER_FENCED | ErrorCode::INVALID_PRODUCER_EPOCH if can_bump_epoch => {
                 queue.retry(index, now_ms);
@@ -229,6 +238,7 @@ impl ProducerCore {
             outcome,
             entries: batch.entries,
             first_message_id: self.first_message_id,
+            repeated: Vec::new(),
         });
     }
 

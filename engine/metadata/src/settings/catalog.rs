@@ -229,6 +229,8 @@ settings! {
         "Whether an ordered share group waits for an operator or continues when retention has deleted messages that it had not received.";
     OutageMaxMs, "corelog.outage.max.ms", int(0, DELAY_MS_MAX as i64, 3_600_000),
         "Milliseconds for which a share group backs off while nearly all messages fail, before attempts count again; 0 turns this off.";
+    DeduplicationWindowMs, "corelog.deduplication.window.ms", int(0, 7 * 86_400_000, 0),
+        "Milliseconds during which a message with the key and the message id of a stored one is acknowledged, but not stored again; 0 turns this off. Requires a corelog.order other than none.";
 }
 
 impl Domain {

@@ -322,7 +322,31 @@ impl TopicSettings {
             return Err(invalid(Setting::CleanupPolicy.name(), conflict));
         }
         settings.check_local_retention()?;
+        settings.check_deduplication()?;
         Ok((settings, partitioner))
+    }
+
+    fn check_deduplication(&self) -> Result<(), DetailedRejection> {
+        let conflict = if self.deduplication_window_ms() == 0 {
+            return Ok(());
+        } else if !self.has_key_contract() {
+            "must be 0 while corelog.order is none, because a key may then be in several partitions"
+        } else if self.is_compacted() {
+            "must be 0 while cleanup.policy includes compact, because replicas read the message ids from the log"
+        } else if self
+            .compression()
+            .is_some_and(|stored| stored.codec != Codec::None)
+        {
+            "must be 0 while compression.type names a codec, because replicas read the message ids of uncompressed batches"
+        } else {
+            return Ok(());
+        };
+        Err(invalid(Setting::DeduplicationWindowMs.name(), conflict))
+    }
+
+    /// The value of `corelog.deduplication.window.ms`, which is 0 if the topic does not deduplicate messages.
+    pub fn deduplication_window_ms(&self) -> u64 {
+        self.integer(Setting::DeduplicationWindowMs).unsigned_abs()
     }
 
     /// Applies Kafka's rules for the local retention of a tiered topic.
@@ -609,12 +633,14 @@ impl TopicSettings {
 
     /// The compression of stored batches; `None` keeps the producer's.
     pub fn compression(&self) -> Option<Compression> {
-        let (codec, level) = match self.explicit.value(Setting::CompressionType)? {
+        let name = self.explicit.value(Setting::CompressionType);
+        let (codec, level) = match name.unwrap_or_default() {
             "uncompressed" => (Codec::None, None),
             "gzip" => (Codec::Gzip, Some(Setting::GzipLevel)),
             "snappy" => (Codec::Snappy, None),
             "lz4" => (Codec::Lz4, None),
             "zstd" => (Codec::Zstd, Some(Setting::ZstdLevel)),
+            _ if self.deduplication_window_ms() > 0 => (Codec::None, None),
             _ => return None,
         };
         let level = level.map(|level| self.integer(level) as i32);

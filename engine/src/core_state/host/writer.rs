@@ -100,7 +100,13 @@ impl<T> Writer<T> {
     pub fn flush(&mut self, replica: &mut Replica, cx: &mut Context) -> Result<(), Rejection> {
         while let Some(Queued { first, batches }) = self.queued.front() {
             let end = replica.log().end();
-            replica.append_as_leader(batches.clone(), Waiter::StateLog, Monotonic(u64::MAX), cx)?;
+            replica.append_as_leader(
+                batches.clone(),
+                Vec::new(),
+                Waiter::StateLog,
+                Monotonic(u64::MAX),
+                cx,
+            )?;
             assert_eq!(*first, end, "the log has another writer");
             self.queued.pop_front();
         }

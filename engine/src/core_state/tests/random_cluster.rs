@@ -49,7 +49,7 @@ fn checked(mut request: Request, has_foreign_key: bool) -> Request {
         publish.key_check = Some(KeyCheck {
             epoch: 1,
             has_foreign_key,
-            hashes: None,
+            ..KeyCheck::default()
         });
     }
     request

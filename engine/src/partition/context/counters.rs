@@ -27,6 +27,8 @@ pub struct Counters {
     pub disk_reads: u64,
     /// Publishes detected as duplicates.
     pub duplicate_publishes: u64,
+    /// Messages that a deduplication window has left out.
+    pub duplicate_messages: u64,
     /// Settlements that repeated an earlier one.
     pub duplicate_settlements: u64,
     /// Nacks that were answered before their messages were copied into the retry log.
@@ -102,6 +104,7 @@ impl Default for Counters {
             cache_hits: 0,
             disk_reads: 0,
             duplicate_publishes: 0,
+            duplicate_messages: 0,
             duplicate_settlements: 0,
             pending_nacks: 0,
             unknown_producers: 0,

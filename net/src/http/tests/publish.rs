@@ -50,6 +50,7 @@ fn published(first_offset: u64, is_duplicate: bool) -> Published {
         durability: Durability::OneDisk,
         is_duplicate,
         stages: Default::default(),
+        repeated: Vec::new(),
     }
 }
 

@@ -135,6 +135,7 @@ fn publish_result() -> Published {
         durability: Durability::OneDisk,
         is_duplicate: false,
         stages: Default::default(),
+        repeated: Vec::new(),
     }
 }
 

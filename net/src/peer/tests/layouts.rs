@@ -119,6 +119,7 @@ fn responses() -> Vec<Response> {
             durability: Durability::TwoZones,
             is_duplicate: true,
             stages: Default::default(),
+            repeated: Vec::new(),
         }),
         Response::Fetched(vec![FetchedPartition {
             partition: PARTITION,

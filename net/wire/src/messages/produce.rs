@@ -54,6 +54,15 @@ structures! {
         record_errors: Vec<BatchIndexAndErrorMessage> [8..];
         error_message: Option<WireString> [8..] null [8..];
         current_leader: LeaderIdAndEpoch [10..] tag [0];
+        /// A corelog extension: the records that the topic's deduplication window has left out, by ascending index.
+        repeated_records: Vec<RepeatedRecord> [9..] tag [10000];
+    }
+
+    /// A record whose key and message id were already stored, and the position of that message.
+    RepeatedRecord {
+        batch_index: i32 [9..];
+        partition: i32 [9..];
+        offset: i64 [9..];
     }
 
     /// A record that caused its batch to be rejected (KIP-467).

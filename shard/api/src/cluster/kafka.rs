@@ -46,14 +46,40 @@ pub(crate) fn api_versions(request: &ApiVersionsRequest) -> ApiVersionsResponse 
 
 /// Metadata: returns brokers, topics and leaders. If both the request and the broker allow
 /// auto-creation, missing topics are created first and included in the response.
-pub(crate) async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse {
+///
+/// With `hides_paused`, the partitions that a cutover has paused have no leader. A producer then queues their records in
+/// order, whereas it could reorder or fail those that are rejected.
+pub(crate) async fn metadata(
+    call: &Call,
+    request: MetadataRequest,
+    hides_paused: bool,
+) -> MetadataResponse {
     let with_operations = request.include_topic_authorized_operations;
-    let topics = if request.requests_all_topics(call.version) {
+    let mut topics = if request.requests_all_topics(call.version) {
         all_topics(call, with_operations).await
     } else {
         requested_topics(call, &request).await
     };
+    if hides_paused {
+        topics
+            .iter_mut()
+            .for_each(|topic| hide_paused_leaders(call, topic));
+    }
     metadata_response(call, &request, topics)
+}
+
+fn hide_paused_leaders(call: &Call, topic: &mut MetadataResponseTopic) {
+    call.shard.image(|image| {
+        let Some(map) = image.slot_map(TopicId(topic.topic_id.0)) else {
+            return;
+        };
+        for partition in &mut topic.partitions {
+            if map.is_paused(partition.partition_index.unsigned_abs()) {
+                partition.error_code = corelog_wire::ErrorCode::LEADER_NOT_AVAILABLE;
+                partition.leader_id = -1;
+            }
+        }
+    });
 }
 
 async fn all_topics(call: &Call, with_operations: bool) -> Vec<MetadataResponseTopic> {

@@ -141,6 +141,8 @@ pub(crate) enum Disconnect {
     StaleCredentials,
     /// A response could not be encoded.
     Encode(corelog_wire::EncodeError),
+    /// A topic that the client publishes to has had a cutover. The end of the connection makes it refresh its metadata.
+    Cutover,
     /// The broker is shutting down.
     Stopping,
 }
@@ -173,6 +175,7 @@ impl Disconnect {
             | Self::Io(_)
             | Self::Encode(_)
             | Self::StaleCredentials
+            | Self::Cutover
             | Self::Stopping => {
                 return None;
             }
@@ -225,6 +228,7 @@ impl fmt::Display for Disconnect {
             }
             Self::StaleCredentials => f.write_str("the control lease or the session has ended"),
             Self::Encode(error) => write!(f, "failed to encode response: {error}"),
+            Self::Cutover => f.write_str("the producer must learn of added partitions"),
             Self::Stopping => f.write_str("the broker is shutting down"),
         }
     }

@@ -29,6 +29,11 @@ impl Snapshot {
             self.by_core(|core| core.counters.duplicate_publishes),
         )?;
         out.counters(
+            "corelog_duplicate_messages",
+            "Messages that a deduplication window has acknowledged without storing them again",
+            self.by_core(|core| core.counters.duplicate_messages),
+        )?;
+        out.counters(
             "corelog_unknown_producer_publishes",
             "Publishes from producers unknown to the partition",
             self.by_core(|core| core.counters.unknown_producers),

@@ -36,8 +36,8 @@ use crate::service::Service;
 /// Publish timeout. Messages that are not acknowledged in time get the status `unknown`.
 pub(crate) const PUBLISH_TIMEOUT_MS: u64 = 30_000;
 
-/// How long a request waits for paused slots, in milliseconds. A cutover may include a failover.
-pub(crate) const CUTOVER_WAIT_MS: u64 = 10_000;
+/// How long a request waits for paused slots, in milliseconds. A cutover may include a grace period and a failover.
+pub(crate) const CUTOVER_WAIT_MS: u64 = 25_000;
 
 /// How long a request waits for a leader that may cancel its handover and resume without an election, in milliseconds.
 const HANDOVER_WAIT_MS: u64 = 5_000;
@@ -296,7 +296,6 @@ async fn send(
             consume_budget().await;
             let outcome = async { pending?.response().await }.await;
             let outcome = outcome.map_err(|error| error.rejection);
-            outcomes[index] = outcome;
             if awaits_cutover(&outcome, planned)
                 || matches!(
                     outcome,
@@ -307,8 +306,10 @@ async fn send(
             {
                 let follows =
                     |other: &mut usize| batches[*other].partition == batches[index].partition;
-                (unsent.extract_if(.., follows)).for_each(|later| outcomes[later] = outcome);
+                (unsent.extract_if(.., follows))
+                    .for_each(|later| outcomes[later] = outcome.clone());
             }
+            outcomes[index] = outcome;
         }
     }
     let mut settled = BTreeSet::new();

@@ -33,6 +33,7 @@ struct PendingPartition {
     index: i32,
     /// Whether the topic is ordered and the batch has no sequence number, so that a later batch could overtake its retry.
     may_reorder: bool,
+    is_idempotent: bool,
     outcome: Result<PendingPublish, PublishRejection>,
     invalid_records: Option<Box<InvalidRecords>>,
 }
@@ -73,6 +74,7 @@ pub(crate) async fn produce(
         let submission = order
             .borrow()
             .begin(order_key, &planned.records, now.monotonic);
+        let is_idempotent = submission.is_idempotent();
         let mut may_reorder = false;
         let outcome = async {
             let produce = admitted.as_mut().map_err(|rejection| *rejection)?;
@@ -85,7 +87,9 @@ pub(crate) async fn produce(
                     .clone(),
             };
             let target = target.with_client_default(library.default_hash());
-            may_reorder = target.is_ordered() && !submission.is_idempotent();
+            // With `acks=0`, the end of the connection would lose records.
+            let target = target.with_grace(if acks == 0 { 0 } else { library.grace_ms() });
+            may_reorder = target.is_ordered() && !is_idempotent;
             check_records(&planned.records, call.version)?;
             produce
                 .submit(target, planned.records, submission.follows_rejected)
@@ -96,10 +100,14 @@ pub(crate) async fn produce(
         // The leader never sees a batch that is rejected here, so the producer's later batches must tell it that one is
         // missing.
         order.borrow_mut().finish(order_key, submission, rejection);
+        if let Some((id, check)) = admitted.as_mut().ok().and_then(Produce::take_key_check) {
+            library.on_publish(id, check, &call.shard);
+        }
         submitted.push(PendingPartition {
             topic,
             index,
             may_reorder,
+            is_idempotent,
             outcome,
             invalid_records: admitted
                 .as_mut()
@@ -155,6 +163,7 @@ async fn build_response(
         topic,
         index,
         may_reorder,
+        is_idempotent,
         outcome,
         invalid_records,
     } in submitted
@@ -206,6 +215,10 @@ async fn build_response(
         }
         // Without a leader hint, which would spare the client the refresh.
         if has_moved_key && library.begin_refresh(call.shard.now().monotonic) {
+            response.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER;
+        }
+        // The batch is stored, so later ones cannot overtake it, and its retry succeeds as a duplicate.
+        if outcome.is_ok() && is_idempotent && library.take_refresh_by_error() {
             response.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER;
         }
         if !response.error_code.is_none() {

@@ -82,6 +82,7 @@ pub struct Produce {
     quota_rejection: Option<Rejection>,
     invalid_record_limit: InvalidRecordLimit,
     invalid_records: Option<Box<InvalidRecords>>,
+    key_check: Option<(TopicId, KeyCheck)>,
     unsent: Vec<UnsentGroup>,
     /// The cores to which a group could not be sent, each with the reason.
     unreachable: Vec<(Owner, Rejection)>,
@@ -133,6 +134,7 @@ pub struct ProduceTarget {
     rules: PublishRules,
     routing: Option<KeyRouting>,
     client_default: Option<KeyHash>,
+    grace_ms: u16,
     is_ordered: bool,
 }
 
@@ -170,6 +172,11 @@ impl ProduceTarget {
         }
     }
 
+    /// Sets [`KeyCheck::grace_ms`].
+    pub fn with_grace(self, grace_ms: u16) -> Self {
+        Self { grace_ms, ..self }
+    }
+
     /// Lifts `max.message.bytes` for a batch that the broker itself filled up to that limit. The overhead
     /// of the topic's codec must not get it rejected.
     pub fn allow_codec_overhead(mut self) -> Self {
@@ -201,8 +208,8 @@ impl PendingPublish {
             group.result.get_or_init(|| result);
         }
         let result = match group.result.get() {
-            Some(Ok(Response::PublishResults(results))) => results.get(index).copied(),
-            Some(Ok(Response::Published(published))) if index == 0 => Some(Ok(*published)),
+            Some(Ok(Response::PublishResults(results))) => results.get(index).cloned(),
+            Some(Ok(Response::Published(published))) if index == 0 => Some(Ok(published.clone())),
             Some(Err(rejection)) => Some(Err(*rejection)),
             _ => None,
         };
@@ -241,6 +248,11 @@ impl Produce {
         Some(invalid)
     }
 
+    /// The topic and the key check of the batch that [`Self::submit`] has just validated, if the topic has a key routing.
+    pub fn take_key_check(&mut self) -> Option<(TopicId, KeyCheck)> {
+        self.key_check.take()
+    }
+
     /// Looks up a partition and authorizes writing to it.
     pub fn target<'t>(
         &self,
@@ -258,6 +270,7 @@ impl Produce {
                 rules: publish_rules(&topic.settings, self.received),
                 routing: topic.key_routing(),
                 client_default: None,
+                grace_ms: 0,
                 is_ordered: topic.settings.contract().needs_cutover() && topic.keeps_key_order(),
             })
         })
@@ -478,7 +491,10 @@ impl Produce {
             self.pay(&mut cost, stored).await?;
             self.reservations.push(reservation);
         }
-        Ok((batches, validator.key_check()))
+        let grace_ms = target.grace_ms;
+        let key_check = (validator.key_check()).map(|check| KeyCheck { grace_ms, ..check });
+        self.key_check = key_check.map(|check| (target.partition.topic, check));
+        Ok((batches, key_check))
     }
 
     /// Reserves the memory that the batches take beyond their size as received.
@@ -565,6 +581,7 @@ impl Publisher<'_> {
             quota_rejection: None,
             invalid_record_limit: InvalidRecordLimit::default(),
             invalid_records: None,
+            key_check: None,
             unsent: Vec::new(),
             unreachable: Vec::new(),
             timer: AckTimer::new(

@@ -36,6 +36,9 @@ use crate::share::kafka::sessions::ShareSessions;
 /// How long pending responses are still sent after a half-close or the start of shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long the responses of a producer are awaited before its connection is closed for a cutover.
+const CUTOVER_DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// State shared by the handlers of one connection.
 pub(super) struct Connection {
     /// The core that serves the connection.
@@ -132,9 +135,28 @@ pub(super) async fn serve(
         // After a half-close or during shutdown, the client may still be waiting for responses.
         timeout(DRAIN_TIMEOUT, queue.drained()).await;
     }
+    if matches!(reader_close_reason, Disconnect::Cutover) {
+        close_without_loss(&connection.stream, &queue).await;
+    }
     // The remaining responses cannot be delivered. Dropping them cancels waiting fetches and joins.
     writer.cancel().await;
     writer_close_reason.take().unwrap_or(reader_close_reason)
+}
+
+/// Answers the requests that were started, and discards the later ones. A producer then sends exactly those again, so even
+/// one without idempotence neither repeats nor reorders a record.
+async fn close_without_loss(stream: &Stream, queue: &ResponseQueue) {
+    timeout(CUTOVER_DRAIN_TIMEOUT, queue.drained()).await;
+    // Closing a socket that has unread data resets the connection, which can discard the last responses.
+    let discard = async {
+        let mut buffer = vec![0; 16 << 10];
+        while let Ok(1..) = stream.read(&mut buffer).await {
+            tenants::yield_if_due().await;
+        }
+    };
+    if stream.shutdown_write().is_ok() {
+        timeout(DRAIN_TIMEOUT, discard).await;
+    }
 }
 
 async fn read_loop(
@@ -156,7 +178,12 @@ async fn read_request(
     reader: &mut FrameReader,
     slot: &ConnectionSlot,
 ) -> Result<(), Disconnect> {
-    let bytes = reader.next_length(|| queue.is_idle()).await?;
+    let cutover = async {
+        let library = &connection.library;
+        library.until_refresh_by_disconnect(&connection.shard).await;
+        Err(Disconnect::Cutover)
+    };
+    let bytes = futures_lite::future::or(cutover, reader.next_length(|| queue.is_idle())).await?;
     let mut arrived_at = clock::monotonic();
     connection.service.assign_task();
     tenants::yield_if_due().await;

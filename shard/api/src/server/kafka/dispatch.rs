@@ -97,7 +97,15 @@ pub(super) async fn handle_request(
         ApiKey::Metadata => {
             let request: MetadataRequest = decode(body, version)?;
             let is_listing = request.requests_all_topics(version);
-            defer(call, request, is_listing, cluster::kafka::metadata)
+            let hides_paused = connection.library.grace_ms() > 0;
+            defer(
+                call,
+                request,
+                is_listing,
+                async move |call: &Call, request| {
+                    cluster::kafka::metadata(call, request, hides_paused).await
+                },
+            )
         }
         ApiKey::OffsetCommit => groups::kafka::offsets::commit(call, decode(body, version)?).await,
         ApiKey::OffsetFetch => deferred(call, body, groups::kafka::offsets::fetch)?,

@@ -150,10 +150,16 @@ impl World {
         let plan = &self.plan.messages;
         let client_default = (plan.other_hash_one_in == 0).then_some(plan.hash);
         validator.check_keys(topic.key_routing()?, id.partition.0, client_default);
+        // In half of the runs, half of the batches come from Kafka producers. All attempts of a batch come from the same one.
+        let has_grace = id.topic.0[0].is_multiple_of(2) && sent[0].is_multiple_of(2);
+        let grace_ms = if has_grace { 200 } else { 0 };
         loop {
             match validator.step(1 << 20) {
                 Ok(Progress::More) => {}
-                Ok(Progress::Done(_)) => return validator.key_check(),
+                Ok(Progress::Done(_)) => {
+                    let check = validator.key_check()?;
+                    return Some(KeyCheck { grace_ms, ..check });
+                }
                 Err(rejection) => unreachable!("valid batch failed validation: {rejection:?}"),
             }
         }

@@ -10,6 +10,7 @@ pub mod disks;
 pub mod drives;
 pub mod failovers;
 pub mod faults;
+pub mod growth;
 pub mod objects;
 pub mod operators;
 pub mod producers;
@@ -57,6 +58,7 @@ const SCENARIOS: &[&[Scenario]] = &[
     drives::SCENARIOS,
     sickness::SCENARIOS,
     producers::SCENARIOS,
+    growth::SCENARIOS,
     failovers::SCENARIOS,
     support::SCENARIOS,
     objects::SCENARIOS,
