@@ -43,7 +43,7 @@ use crate::rejection::Rejection;
 use crate::time::Wall;
 
 /// The memory that a retry log needs for a parked message in addition to its record, in bytes.
-pub(crate) const PARKED_MESSAGE_BYTES: usize = 176;
+pub(crate) const PARKED_MESSAGE_BYTES: usize = 184;
 
 /// Maximum number of batches in one publish to one partition.
 pub const BATCHES_PER_PUBLISH_MAX: usize = 1_024;

@@ -8,11 +8,13 @@ pub struct ShareSettings {
     /// Maximum number of source messages that are ready, leased or queued behind their key. This and
     /// the following limits apply to each partition, and must be positive.
     pub window_messages_max: usize,
-    /// Maximum number of queued messages of one key. Later ones are read from the source again.
-    pub key_queue_max: usize,
+    /// Maximum size of a chunk of a lane that has several messages, in bytes. Must be less than 4 MiB.
+    pub chunk_bytes: usize,
+    /// This many different messages must fail, with hardly any success, before the partition backs off.
+    pub outage_failures: usize,
     /// The number of messages to keep ready, unless leases are larger.
     pub ready_messages: usize,
-    /// No new messages are read at this number of parked messages and backlogged keys.
+    /// No new messages are read at this number of parked messages and lanes.
     pub parked_max: usize,
     /// No new messages are read at this number of unpublished dead letters.
     pub dead_letters_pending_max: usize,
@@ -47,12 +49,20 @@ pub struct ShareSettings {
     pub read_backoff_ms: u64,
 }
 
+impl ShareSettings {
+    /// The read of a smaller chunk costs about as much as that of one with this size.
+    pub fn small_chunk_bytes(&self) -> usize {
+        self.chunk_bytes / 8 * 3
+    }
+}
+
 impl Default for ShareSettings {
     fn default() -> Self {
         Self {
             memory_bytes: 256 << 20,
             window_messages_max: 1 << 17,
-            key_queue_max: 32,
+            chunk_bytes: 64 << 10,
+            outage_failures: 20,
             ready_messages: 256,
             parked_max: 1 << 22,
             dead_letters_pending_max: 100_000,
@@ -60,7 +70,7 @@ impl Default for ShareSettings {
             recent_settlements_max: 4_096,
             reported_offsets_max: 16_384,
             handover_keys_max: 1_024,
-            buffer_bytes: 16 << 20,
+            buffer_bytes: 32 << 20,
             read_bytes: 1 << 20,
             copy_reads_max: 32,
             append_bytes: 16 << 10,

@@ -130,7 +130,8 @@ function PausedKeys({ group, topic, mayChange, onRedrive }) {
       <button class="caution" onClick=${() => setSkipped(it)}>Skip…</button>
     </div>
   `;
-  const state = ({ waits_for, retry_at_ms, error_class }) => {
+  const state = ({ waits_for, retry_at_ms, error_class, lost }) => {
+    if (lost > 0) return `gap: ${format.plural(lost, "message")} deleted before delivery`;
     if (waits_for) {
       const delay = retry_at_ms === null ? "" : `, delayed until ${format.clock(Number(retry_at_ms))}`;
       return `held for partition ${waits_for.partition}, offset ${format.offset(waits_for.offset)}${delay}`;

@@ -26,6 +26,7 @@ import { EMPTY_NOTE, FALLING_BEHIND, catchUp, describeGroup, shareTotal } from "
 import { Reset } from "./reset.js";
 
 const SHARE_COLUMNS = [
+  numberColumn("Ready", ({ share }) => share?.ready),
   numberColumn("Leased", ({ share }) => share?.leased),
   numberColumn("Retrying", ({ share }) => share?.retrying),
   numberColumn("Paused keys", ({ share }) => share?.paused_keys),

@@ -140,8 +140,18 @@ pub enum Rule {
     RedriveMarked,
     /// No new messages are read at the limit of parked messages. If broken, there is no limit.
     ParkedLimit,
-    /// Reading continues past the backlog of a key. If broken, it waits for that key.
-    BacklogBypassed,
+    /// The messages that wait for their key move to its lane. If broken, they fill the window.
+    WaitingMessagesCopied,
+    /// A message waits for the earlier ones in the lane of its key. If broken, it overtakes them.
+    LaneBlocksKey,
+    /// The large payload of a message in a lane stays pinned. If broken, it is released with the source record.
+    LanePinsPayload,
+    /// A retry log is truncated only up to its oldest live copy. If broken, it is truncated to its latest snapshot.
+    LiveCopyRetained,
+    /// DeleteRecords removes undelivered messages from a share group. If broken, its buffers and lanes still deliver them.
+    PurgeApplied,
+    /// A run of one key is settled in order. If broken, a message can be acknowledged before its predecessor fails.
+    RunSettledInOrder,
     /// A settlement may use reserved disk space. If broken, it is rejected like a publish.
     SettlementUsesReserve,
     /// The lag includes parked messages. If broken, it omits them.
@@ -262,16 +272,16 @@ pub enum Rule {
     DrainedByKey,
     /// A moved key waits for its unfinished messages in a source. If broken, it is delivered at once.
     HeldKeyBlocked,
-    /// The delayed messages behind a blocked key stay in the source once room is short. If broken, they can fill the state.
-    DelaysBacklogged,
+    /// The delayed messages behind a blocked key go into its lane once room is short. If broken, they can fill the state.
+    DelaysInLane,
     /// A new leader copies the messages of inherited leases. If broken, a later deletion loses their content.
     InheritedLeaseCopied,
     /// The retry of a stored batch is a duplicate even if its payload is deleted. If broken, it is rejected.
     DuplicateNeedsNoPin,
     /// A reset keeps the copies of later tombstones. If broken, it discards them, although the source may have removed them.
     CopiedTombstoneKept,
-    /// The deletion of a part of a backlog is reported at once. If broken, it is counted only when the backlog ends.
-    PartialLossCounted,
+    /// A lost message pauses its key or partition until a skip. If broken, later messages are delivered.
+    GapPauses,
     /// A topic with versions grows with a cutover. If broken, a moved key continues with lower versions.
     VersionedCutover,
     /// An ordered dead letter is not redriven once its key has moved. If broken, two partitions deliver the key at once.
@@ -282,7 +292,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 121] = [
+    pub const ALL: [Self; 126] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -335,7 +345,12 @@ impl Rule {
         Self::IntentKept,
         Self::RedriveMarked,
         Self::ParkedLimit,
-        Self::BacklogBypassed,
+        Self::WaitingMessagesCopied,
+        Self::LaneBlocksKey,
+        Self::LanePinsPayload,
+        Self::LiveCopyRetained,
+        Self::PurgeApplied,
+        Self::RunSettledInOrder,
         Self::SettlementUsesReserve,
         Self::LagIncludesParked,
         Self::CommittedUpload,
@@ -396,11 +411,11 @@ impl Rule {
         Self::DeletedSourceDrained,
         Self::DrainedByKey,
         Self::HeldKeyBlocked,
-        Self::DelaysBacklogged,
+        Self::DelaysInLane,
         Self::InheritedLeaseCopied,
         Self::DuplicateNeedsNoPin,
         Self::CopiedTombstoneKept,
-        Self::PartialLossCounted,
+        Self::GapPauses,
         Self::VersionedCutover,
         Self::MovedKeyNotRedriven,
         Self::MajorityTime,

@@ -309,6 +309,8 @@ rejections! {
     UnknownRedrive, 42, 404, "unknown_redrive", Never, "no such redrive; list the group's redrives";
     /// The message to skip is being processed.
     MessageLeased, 42, 409, "message_leased", Later, "a worker holds the failed message; retry after it is settled or its lease has expired";
+    /// An earlier message of the same run is still leased.
+    SettledOutOfOrder, 121, 409, "settled_out_of_order", Never, "an earlier message of the same key is still leased; settle the messages of a key in the order of their offsets";
     /// A payload exceeds the limit for large payloads, or the size of its upload session.
     PayloadTooLarge, 10, 413, "payload_too_large", Never, "the payload exceeds 100 MiB, or the size that its upload session declared";
     /// An uploaded body is shorter than declared or has another digest.

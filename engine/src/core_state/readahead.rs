@@ -86,7 +86,13 @@ impl Readahead {
         bytes_max: usize,
         cx: &mut Context,
     ) {
-        if cx.env.is_stopping {
+        // The copies in a retry log are read in no particular order.
+        let is_retry_log = cx
+            .env
+            .image
+            .subscription(replica.partition().topic)
+            .is_some();
+        if cx.env.is_stopping || is_retry_log {
             return;
         }
         let Some(next) = end_offset(served) else {

@@ -134,7 +134,7 @@ pub enum Stage {
     /// Its acknowledgment is among the recent settlements.
     #[n(8)]
     Acknowledged,
-    /// This leader has recently given it up, because the source had removed it.
+    /// This leader has recently given it up because the source had removed it, or its key is paused for that reason.
     #[n(9)]
     Expired,
     /// The retry log has passed it, and has no record of it.

@@ -8,7 +8,7 @@
 use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
-use core::num::{NonZeroU8, NonZeroU16};
+use core::num::{NonZeroU8, NonZeroU16, NonZeroU32};
 
 use bytes::Bytes;
 use corelog_batch::headers::{self, dead_letter};
@@ -83,6 +83,9 @@ pub struct History {
     /// After an expired lease, the most messages that the next response may have. `None` isolates the message.
     #[n(8)]
     pub response_limit: Option<NonZeroU16>,
+    /// The attempts since the last redrive that failed as probes during an outage.
+    #[n(9)]
+    pub excused_attempts: Option<NonZeroU32>,
 }
 
 impl History {
@@ -120,6 +123,7 @@ impl History {
         self.attempts_before_redrive = self.attempts;
         self.budget_start_ms = at_ms;
         self.shared_expiries = None;
+        self.excused_attempts = None;
         if !holds(Rule::RedriveKeepsHistory) {
             self.first_seen_ms = at_ms;
         }
@@ -127,7 +131,9 @@ impl History {
 
     /// The number of failed attempts that count toward the attempt limit.
     pub fn attempts_used(&self) -> u32 {
-        self.attempts.saturating_sub(self.attempts_before_redrive)
+        let excused = self.excused_attempts.map_or(0, NonZeroU32::get);
+        let since_redrive = self.attempts.saturating_sub(self.attempts_before_redrive);
+        since_redrive.saturating_sub(excused)
     }
 
     /// Like [`Self::attempts_used`], without the attempts that another message may have spoiled.

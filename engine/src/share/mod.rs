@@ -10,9 +10,10 @@
 //! 2. A receipt settles only the delivery for which it was issued. A repeated settlement changes
 //!    nothing, and a stale one is rejected.
 //! 3. A lease or a settlement is reported only after it is committed to the retry log.
-//! 4. Under an ordered contract, a key or partition has one outstanding message, and its successor
-//!    is delivered only after the acknowledgment is committed, or the dead letter if the key continues.
-//!    Leases survive a failover.
+//! 4. Under an ordered contract, a key or partition has one outstanding message, or one run of consecutive
+//!    messages, which is settled in order. Its successor is delivered only after the acknowledgment is
+//!    committed, or the dead letter if the key continues. A lost message holds back its successors until a
+//!    skip, unless the topic continues at a gap. Leases survive a failover.
 //! 5. Retries, dead letters and redrives keep a message's identity, content and history. Only an operator's
 //!    [`Correction`] replaces its value.
 //! 6. A failure produces exactly one dead letter, which is redriven at most once to its own group.

@@ -128,6 +128,14 @@ requests! {
         needs_writable_log: false,
     }
 
+    /// Removes the messages below this offset that no worker has received, because DeleteRecords has deleted them.
+    #[n(11)]
+    Purge(#[n(0)] end: Offset) -> () {
+        access: Access::Brokers,
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: true,
+    }
+
     /// Makes an added partition wait for its sources again, because one of them was reset.
     #[n(13)]
     RecheckSources -> () {

@@ -376,7 +376,7 @@ pub struct ShareStatus {
     /// Messages that wait for their delivery time.
     #[n(8)]
     pub delayed: u64,
-    /// Keys that wait for a redrive or a skip. A paused partition counts as one.
+    /// Dead letters and gaps for which a key or the partition waits until a redrive or a skip.
     #[n(9)]
     pub paused_keys: u64,
     /// Dead letters that are not yet in the dead-letter topic.
@@ -403,6 +403,19 @@ pub struct ShareStatus {
     /// A lower bound of the unfinished messages of `paused_keys`. Only [`super::DescribeShare`] counts them.
     #[n(17)]
     pub paused_messages: u64,
+    /// The gaps among `paused_keys`.
+    #[n(18)]
+    pub gaps: u64,
+    /// The size of the messages that are stored only because they wait for their key.
+    #[n(19)]
+    pub lane_bytes: u64,
+    /// The messages below `read_offset` that workers could lease now, at most one of each ordered key. Only
+    /// [`super::DescribeShare`] counts them.
+    #[n(20)]
+    pub ready: u64,
+    /// Whether the messages from `read_offset` are probably ready too, because most of those before it are.
+    #[n(21)]
+    pub is_unread_ready: bool,
 }
 
 /// Sums of the fields of the same names in [`RedriveProgress`].
@@ -452,8 +465,14 @@ pub enum Stall {
     #[n(5)]
     Draining,
     /// An operator has paused the group.
-    #[n(16)]
+    #[n(6)]
     Paused,
+    /// Messages of an ordered partition were lost, and it waits for a skip.
+    #[n(7)]
+    Gap,
+    /// Nearly all messages fail, so only a few are delivered at intervals.
+    #[n(8)]
+    Outage,
 }
 
 /// Message counts that are stored in the retry log, and so survive a failover.
@@ -497,6 +516,11 @@ impl ShareTotals {
         self.skip_end > offset
     }
 
+    /// Records a skip of the messages before `end`.
+    pub(super) fn record_skip(&mut self, end: u64) {
+        self.skip_end = self.skip_end.max(Offset(end));
+    }
+
     pub(super) fn count_skipped(&mut self, count: u64) {
         self.skipped = self.skipped.saturating_add(count);
     }
@@ -527,7 +551,7 @@ pub struct RedriveProgress {
     pub expired: BTreeMap<PartitionIndex, u64>,
 }
 
-/// A key or partition that is blocked by a failed or delayed message, or a key that is held for an earlier partition.
+/// A key or partition that is blocked by a failed, delayed or lost message, or a key that is held for an earlier partition.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct PausedKey {
     /// The key of the failed message. A long key is truncated.
@@ -558,6 +582,27 @@ pub struct PausedKey {
     /// delivered, and the fields that describe its failure are unused.
     #[n(8)]
     pub waits_for: Option<SourcePosition>,
+    /// For a gap, the number of messages from `offset` that were deleted before the group had a copy.
+    #[n(9)]
+    pub lost: u64,
+}
+
+impl PausedKey {
+    /// The entry for a message that has not failed.
+    pub(super) fn new(key: Option<ByteVec>, offset: u64, since_ms: u64) -> Self {
+        Self {
+            key,
+            offset: Offset(offset),
+            since_ms,
+            attempts: 0,
+            error_class: ErrorClass::Transient,
+            error: String::new(),
+            waiting: 0,
+            retry_at_ms: None,
+            waits_for: None,
+            lost: 0,
+        }
+    }
 }
 
 impl ShareStatus {
@@ -579,7 +624,7 @@ impl LeasedRange {
 
 impl Stall {
     /// Every reason.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 9] = [
         Self::Paused,
         Self::FailedMessage,
         Self::StateLimit,
@@ -587,6 +632,8 @@ impl Stall {
         Self::DeadLetterTopic,
         Self::Unreadable,
         Self::Draining,
+        Self::Gap,
+        Self::Outage,
     ];
 
     /// The name in the HTTP API and in metrics.
@@ -599,6 +646,8 @@ impl Stall {
             Self::DeadLetterTopic => "dead_letter_topic",
             Self::Unreadable => "unreadable",
             Self::Draining => "draining",
+            Self::Gap => "gap",
+            Self::Outage => "outage",
         }
     }
 }

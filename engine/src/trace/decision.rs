@@ -297,6 +297,7 @@ fn behind_message(blocker: Blocker, contract: Contract) -> Verdict {
         Some(Stage::Paused) => "was dead-lettered",
         Some(Stage::Leased { .. }) => "a worker holds",
         Some(Stage::Delayed(_)) => "is delayed",
+        Some(Stage::Expired) => "was lost",
         Some(Stage::Redriven) => "was redriven",
         Some(_) => "waits for a retry",
     };

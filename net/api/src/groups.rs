@@ -77,6 +77,9 @@ pub struct Group<'a> {
     pub lag_bytes: Option<u64>,
     #[cfg_attr(feature = "openapi", schema(required))]
     pub lag_ms: Option<u64>,
+    /// An estimate of the records that workers could start now. In a share group, it excludes those that are leased, delayed
+    /// or behind their key. In a consumer group, it is the lag. Unavailable partitions count as zero.
+    pub ready_records: u64,
     /// Records per second by which the lag shrinks. Negative if it grows.
     #[cfg_attr(feature = "openapi", schema(required))]
     pub net_records_per_s: Option<f64>,
@@ -144,6 +147,8 @@ pub struct SharePartition {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required))]
     pub shadow: bool,
+    /// An estimate of the messages that workers could lease now.
+    pub ready: u64,
     pub leased: u64,
     pub retrying: u64,
     pub delayed: u64,
@@ -151,6 +156,8 @@ pub struct SharePartition {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required))]
     pub held_keys: u64,
+    /// The size of the messages that the group stores because they wait for their key.
+    pub lane_bytes: u64,
     pub dead_letters_pending: u64,
     pub source_cursor: u64,
     #[cfg_attr(feature = "openapi", schema(required, value_type = Option<Stall>))]

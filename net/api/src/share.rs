@@ -30,6 +30,8 @@ pub enum Stall {
     DeadLetterTopic,
     Unreadable,
     Draining,
+    Gap,
+    Outage,
 }
 
 /// The body of `messages:ack` and `messages:return`.
@@ -157,6 +159,8 @@ pub struct PausedKey {
     pub error_class: Option<Open<ErrorClass>>,
     pub error: String,
     pub waiting: u64,
+    /// For a gap, the number of messages that were deleted before the group had a copy.
+    pub lost: u64,
     #[cfg_attr(feature = "openapi", schema(required))]
     pub retry_at_ms: Option<u64>,
     #[cfg_attr(feature = "openapi", schema(required))]

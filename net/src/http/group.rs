@@ -304,12 +304,25 @@ impl PartitionLag {
         }
     }
 
+    /// The part of the lag that workers could start now.
+    pub fn ready_records(&self) -> u64 {
+        let Ok(stats) = &self.stats else {
+            return 0;
+        };
+        let unread = stats.records_from(self.unread_from());
+        match &self.share {
+            Some(share) if share.is_unread_ready => share.ready.saturating_add(unread),
+            Some(share) => share.ready,
+            None => unread,
+        }
+    }
+
     /// The part of the lag that waits for a redrive or a skip.
     pub fn paused_records(&self) -> u64 {
         let (Some(share), Ok(stats)) = (&self.share, &self.stats) else {
             return 0;
         };
-        if share.stall == Some(Stall::FailedMessage) && share.paused_keys > 0 {
+        if matches!(share.stall, Some(Stall::FailedMessage | Stall::Gap)) && share.paused_keys > 0 {
             return self.records(stats);
         }
         share.paused_messages
@@ -326,14 +339,16 @@ impl PartitionLag {
     }
 }
 
-fn share_view(status: &ShareStatus, is_shadow: bool) -> api::SharePartition {
+fn share_view(status: &ShareStatus, lag: &PartitionLag) -> api::SharePartition {
     api::SharePartition {
-        shadow: is_shadow,
+        shadow: lag.is_shadow,
+        ready: lag.ready_records(),
         leased: status.leased,
         retrying: status.retrying,
         delayed: status.delayed,
         paused_keys: status.paused_keys,
         held_keys: status.held_keys,
+        lane_bytes: status.lane_bytes,
         dead_letters_pending: status.dead_letters_pending,
         source_cursor: status.source_cursor.get(),
         stall: status.stall.map(ToApi::to_api),
@@ -406,10 +421,7 @@ pub fn describe_group_response(
             topic: lag.topic.as_str().into(),
             partition: lag.partition,
             committed_offset: lag.committed.map(Offset::get),
-            share: lag
-                .share
-                .as_ref()
-                .map(|status| share_view(status, lag.is_shadow)),
+            share: lag.share.as_ref().map(|status| share_view(status, lag)),
             lag: lag
                 .stats
                 .as_ref()
@@ -449,6 +461,10 @@ pub fn describe_group_response(
         protocol: description.protocol.as_str().into(),
         members: members.collect(),
         lag_records,
+        ready_records: lags
+            .iter()
+            .map(PartitionLag::ready_records)
+            .fold(0, u64::saturating_add),
         net_records_per_s,
         catch_up_ms: lag_records
             .and_then(|records| catch_up_ms(records, paused, net_records_per_s)),

@@ -54,6 +54,7 @@ pub fn paused_response(
             error_class: (paused.attempts > 0).then(|| paused.error_class.to_api()),
             error: paused.error.clone(),
             waiting: paused.waiting,
+            lost: paused.lost,
             retry_at_ms: paused.retry_at_ms,
             waits_for: paused.waits_for.map(source_position),
         }

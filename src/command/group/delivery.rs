@@ -132,10 +132,12 @@ fn paused_row(entry: &PausedKey) -> [Cell; 8] {
             source.partition, source.offset
         )),
         (None, Some(at_ms)) => time_cell(at_ms),
+        (None, None) if entry.lost > 0 => cell("after a skip").with_severity(Severity::Bad),
         (None, None) => cell("dead-lettered").with_severity(Severity::Bad),
     };
     let error = match (&entry.waits_for, entry.retry_at_ms) {
         (Some(_), Some(at_ms)) => cell(format!("(delayed until {})", format_time(at_ms / 1_000))),
+        _ if entry.lost > 0 => cell(format!("(gap: {} deleted before delivery)", entry.lost)),
         (None, _) if entry.attempts == 0 => cell("(delayed)"),
         _ => error_cell(&entry.error),
     };
@@ -208,6 +210,12 @@ fn find_blocking_message(brokers: &AdminClient, arguments: &SkipArguments) -> Op
             && arguments
                 .partition
                 .is_none_or(|partition| partition == entry.partition)
+    });
+    // The dead letter of a key precedes its gaps.
+    paused.dedup_by(|later, first| {
+        later.lost > 0
+            && (later.partition, &later.message_key) == (first.partition, &first.message_key)
+            && arguments.key.is_some()
     });
     match paused.as_slice() {
         [entry] => Some((entry.partition, entry.offset)),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use corelog_api::groups::{Group, GroupType, PartitionLag, SharePartition, WithheldPartition};
+use corelog_api::share::Stall;
 use corelog_api::{Verbatim, operations};
 use corelog_client::admin::{AdminClient, AdminError};
 use corelog_tuning::quantity::pluralize;
@@ -65,7 +66,11 @@ fn format_description(group: &Group<'_>) -> String {
     }
     text.extend(shadow_notes(partitions));
     text.extend(partitions.iter().filter_map(share_wait_note));
-    text.extend(partitions.iter().filter_map(share_loss_note));
+    text.extend(
+        partitions
+            .iter()
+            .filter_map(|entry| share_loss_note(&group.group, entry)),
+    );
     if !group.withheld.is_empty() {
         text.push('\n');
         text.extend(group.withheld.iter().map(withheld_note));
@@ -171,13 +176,30 @@ fn share_wait_note(entry: &PartitionLag<'_>) -> Option<String> {
 }
 
 /// Says how many messages of a partition a share group has lost.
-fn share_loss_note(entry: &PartitionLag<'_>) -> Option<String> {
-    let lost = Some(entry.share.as_ref()?.expired).filter(|count| *count > 0)?;
+fn share_loss_note(group: &str, entry: &PartitionLag<'_>) -> Option<String> {
+    let share = entry.share.as_ref()?;
+    if share.expired == 0 {
+        return None;
+    }
+    let remedy = if share
+        .stall
+        .as_ref()
+        .is_some_and(|stall| *stall == Stall::Gap)
+    {
+        format!(
+            " To keep order, it delivers nothing until you run `corelog group skip {} --topic {} --partition {}`.",
+            escape(group),
+            entry.topic,
+            entry.partition
+        )
+    } else {
+        String::new()
+    };
     Some(format!(
-        "\n\n{}/{} has lost {}, which the topic removed before the group had finished.",
+        "\n\n{}/{} has lost {}, which the topic removed before the group had finished.{remedy}",
         entry.topic,
         entry.partition,
-        pluralize(lost, "message", "messages")
+        pluralize(share.expired, "message", "messages")
     ))
 }
 
@@ -255,6 +277,7 @@ fn share_table(partitions: &[PartitionLag<'_>]) -> Table {
         [
             cell(&entry.topic),
             cell(entry.partition),
+            count(|share| share.ready),
             count(|share| share.leased),
             count(|share| share.retrying),
             count(|share| share.delayed),
@@ -268,6 +291,7 @@ fn share_table(partitions: &[PartitionLag<'_>]) -> Table {
         [
             "TOPIC",
             "PARTITION",
+            "READY",
             "LEASED",
             "RETRYING",
             "DELAYED",

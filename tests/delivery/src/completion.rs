@@ -245,6 +245,8 @@ impl History {
         }
 
         let skipped = self.skips.values().filter_map(|skip| skip.offset);
+        // The skip of a gap gives up messages that have been counted as expired.
+        let skipped = skipped.filter(|offset| *offset >= self.log_start_offset);
         let gaps = self.gaps.range(self.start_offset..);
         let compacted = gaps
             .clone()

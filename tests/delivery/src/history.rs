@@ -56,6 +56,8 @@ pub struct Policy {
     pub backoff_ms: u64,
     /// Whether `corelog.retry.deadline.ms` is set.
     pub has_deadline: bool,
+    /// Whether `corelog.outage.max.ms` is positive, so that some failures may not count as attempts.
+    pub has_probes: bool,
     /// `corelog.lease.max.ms`.
     pub lease_total_ms_max: u64,
     /// The largest deviation of the rate of a monotonic clock.
@@ -289,6 +291,8 @@ pub struct History {
     pub skips: BTreeMap<u64, Skip>,
     /// The offset resets.
     pub resets: Vec<Reset>,
+    /// The confirmed purges: when each was confirmed, and the end of its offsets.
+    pub purges: Vec<(u64, u64)>,
     /// The redrives.
     pub redrives: Vec<Redrive>,
     /// The descriptions, oldest first.

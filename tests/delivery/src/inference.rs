@@ -17,7 +17,7 @@ impl Policy {
     }
 
     /// Identifies the ordered sequence of a message with this key, if it belongs to one.
-    pub(super) fn sequence<'a>(&self, key: &'a Option<String>) -> Option<&'a str> {
+    pub fn sequence<'a>(&self, key: &'a Option<String>) -> Option<&'a str> {
         match self.order {
             Order::Unordered => None,
             Order::Key => key.as_deref(),

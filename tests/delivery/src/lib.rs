@@ -57,6 +57,12 @@ pub const NACKS: &str = "an applied nack leads to a retry or a dead letter";
 pub const DELAYS: &str = "an accepted delayed message is delivered";
 /// Whether or not workers fetch.
 pub const LOSSES: &str = "a lost message is counted";
+/// Whatever the topic's retention.
+pub const LANES: &str = "the messages behind a failed one are delivered";
+/// Invariant 4.
+pub const GAPS: &str = "a key does not resume by itself after a lost message";
+/// Neither from a buffer nor from a lane.
+pub const PURGES: &str = "a purged message is not delivered for the first time";
 /// Compaction keeps it for the group.
 pub const TOMBSTONES: &str = "a worker that received a value also receives its tombstone";
 /// On every attempt.

@@ -6,8 +6,8 @@ use std::mem::discriminant;
 use super::inference::ROUNDING_US;
 use super::{
     ADMISSION, ATTEMPTS, Action, BYSTANDERS, Cause, DEAD_LETTERS, DURABILITY, DeadLetter, Delivery,
-    History, IDENTITY, KEY_ORDER, LEASES, MEMORY, Order, RECEIPTS, REDRIVES, Received, Reply,
-    VERSIONS,
+    History, IDENTITY, KEY_ORDER, LEASES, MEMORY, Order, PURGES, RECEIPTS, REDRIVES, Received,
+    Reply, VERSIONS,
 };
 use crate::violation::{CheckResult, Violation, ensure};
 
@@ -135,6 +135,9 @@ impl History {
         if self.may_restart(offset) {
             return Ok(());
         }
+        let mut purges = self.purges.iter();
+        let is_purged = purges.any(|(at_us, end)| *at_us < delivery.span.start_us && offset < *end);
+        ensure(message.attempt > 1 || !is_purged, PURGES, details)?;
         // An expiry does not count toward the limit if the worker may have held other messages.
         let nacked = self.deliveries_of(offset).filter(|earlier| {
             earlier.message.redrives == message.redrives
@@ -143,7 +146,8 @@ impl History {
         });
         let nacked = BTreeSet::from_iter(nacked.map(|earlier| earlier.message.attempt));
         let is_permitted = message.attempt > self.attempts_before_redrive(message)
-            && nacked.len() < (policy.attempts_max + policy.attempts_added) as usize;
+            && (policy.has_probes
+                || nacked.len() < (policy.attempts_max + policy.attempts_added) as usize);
         ensure(
             is_permitted && offset >= self.start_offset,
             ATTEMPTS,
@@ -159,6 +163,10 @@ impl History {
         {
             return Ok(());
         }
+        // The order of the responses is the likelier one, so its violation is the one to report.
+        let mut pair = [a, b];
+        pair.sort_by_key(|delivery| delivery.span.end_us);
+        let [a, b] = pair;
         let result = self.check_succession(a, b);
         result.or_else(|violation| self.check_succession(b, a).map_err(|_| violation))
     }

@@ -59,20 +59,28 @@ fn replay(
     apply(&header, &batch)
 }
 
-/// The progress, a leased run, a parked message, a backlog and the start of a snapshot.
+/// The progress, a leased run, a parked message, a chunk and the start of a snapshot.
 fn retry_samples() -> Vec<Vec<u8>> {
     const FORMAT_VERSION: u8 = 1;
-    let lease = (1, None::<u8>, 1, 1_000, 30_000, 30_000, false);
+    let lease = (
+        1, None::<u8>, 1, 1_000, 30_000, 30_000, false, None::<u8>, None::<u8>, false,
+    );
     let message = Message {
         key: Some("key".into()),
         value: Some("value".into()),
         ..Message::default()
     };
     let mut samples = vec![
-        encode(&(0, [(9, 2, 1, ShareTotals::default(), false)]), 1),
-        encode(&(1, (5, (2, 0, 100, 1_000, false, (1, [lease])))), 1),
+        encode(
+            &(
+                0,
+                [(9, 2, 1, ShareTotals::default(), false, 0, 900, 0, 0, false)],
+            ),
+            1,
+        ),
+        encode(&(1, (5, (2, 0, 100, 1_000, false, (1, [lease]), false))), 1),
         encode(&(3, (7, 1, 2_000, message)), 1),
-        encode(&(7, (7, (3, 8, 2, 200, 1_000, false))), 1),
+        encode(&(7, (7, 3, (12, 2, 400, 8, 1_000))), 1),
         encode(&(16, (OutboxState::default(), RedrivesState::default())), 1),
     ];
     for sample in &mut samples {

@@ -275,12 +275,18 @@ fn limits_hold_and_no_partition_starves(fixture: &Fixture) {
     fixture.ack("spread", &leased);
 }
 
-fn expired_batch_is_retried_in_parts(fixture: &Fixture) {
+fn batch_that_expires_twice_is_retried_in_parts(fixture: &Fixture) {
     let queue = Queue::create(fixture, "expiry", 8, "none");
     publish_to_each(fixture, "expiry", 8, 50);
-    let leased = fixture.lease("expiry", "expiry", 400);
-    fixture.settle("expiry", "extend", &leased, json!({ "lease_ms": 100 }));
-    queue.await_metric("share_events_total", ",event=\"lease_expired\"", 400..=400);
+    for expired in [400, 800] {
+        let leased = fixture.lease("expiry", "expiry", 400);
+        fixture.settle("expiry", "extend", &leased, json!({ "lease_ms": 100 }));
+        queue.await_metric(
+            "share_events_total",
+            ",event=\"lease_expired\"",
+            expired..=expired,
+        );
+    }
     let mut sizes = Vec::new();
     wait::until("all messages are delivered again", || {
         let again = fixture.poll("expiry", "expiry", 400);
@@ -385,7 +391,7 @@ fn run_cases(fixture: &Fixture) {
         failed_partition_waits_for_a_skip,
         delayed_messages_wait_until_they_are_due,
         limits_hold_and_no_partition_starves,
-        expired_batch_is_retried_in_parts,
+        batch_that_expires_twice_is_retried_in_parts,
         messages_of_one_response_get_an_isolated_attempt,
         unsent_messages_lose_no_attempt,
         lag_is_reported_for_both_group_types,

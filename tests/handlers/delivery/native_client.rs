@@ -127,7 +127,7 @@ async fn worker_manages_leases_and_handlers<R: Runtime>() {
     let fixture = Fixture::standalone();
     shutdown_finishes_the_only_leased_messages::<R>(&fixture).await;
     panic_and_shutdown_timeout_are_failures::<R>(&fixture).await;
-    expired_messages_run_one_at_a_time::<R>(&fixture).await;
+    suspects_run_one_at_a_time::<R>(&fixture).await;
     lease_at_its_limit_stays_valid::<R>(&fixture).await;
 }
 
@@ -198,20 +198,15 @@ async fn panic_and_shutdown_timeout_are_failures<R: Runtime>(fixture: &Fixture) 
     assert_eq!(error.take().unwrap(), "the handler panicked: expected");
 }
 
-async fn expired_messages_run_one_at_a_time<R: Runtime>(fixture: &Fixture) {
+async fn suspects_run_one_at_a_time<R: Runtime>(fixture: &Fixture) {
     fill(fixture, "crash", 1, 4, 4);
-    wait::until("the batch is leased", || {
-        fixture
-            .fetch(
-                "crash",
-                json!({ "topic": "crash", "lease_ms": 100, "max_wait_ms": 1_000 }),
-            )
-            .len()
-            == 4
-    });
+    for _ in 0..2 {
+        let leased = fixture.lease("crash", "crash", 4);
+        fixture.settle("crash", "extend", &leased, json!({ "lease_ms": 100 }));
+    }
     let is_running = &Cell::new(false);
     let handler = |message: Message| async move {
-        assert!(message.attempt == 2 && !is_running.replace(true));
+        assert!(message.attempt == 3 && !is_running.replace(true));
         sleep::<R>(100).await;
         is_running.set(false);
         Ok(())

@@ -1,5 +1,7 @@
-//! Messages that compaction removes before a share group has finished them.
+//! Messages that retention, DeleteRecords or compaction removes before a share group has finished them.
 
+use corelog_harness::wait;
+use corelog_steps::delivery::payloads;
 use corelog_steps::delivery::removal::{compacted, has_record};
 use serde_json::{Value, json};
 
@@ -13,13 +15,9 @@ fn tombstone_behind_a_pause_is_delivered_after_the_redrive() {
     fixture.publish("t", &[("alice", "paris")]);
     fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "");
     fixture.publish_json("t", json!([{ "message_key": "alice", "payload": null }]));
-    // Each of these is removed by a later pass than the one before.
-    for offset in 2..5 {
-        fixture.publish("t", &[("bob", "rome")]);
-        let previous = if offset == 2 { 0 } else { offset - 1 };
-        clock.advance_until("a pass completes", || !has_record(&fixture, previous));
-    }
-    assert!(has_record(&fixture, 1));
+    fixture.publish("t", &[("bob", "rome")]);
+    // The topic keeps the tombstone until the group has a copy.
+    clock.advance_until("the tombstone is removed", || !has_record(&fixture, 1));
 
     fixture.post("/v1/groups/g/redrives", json!({ "topic": "t" }));
     for expected in [json!("paris"), Value::Null, json!("rome")] {
@@ -27,5 +25,58 @@ fn tombstone_behind_a_pause_is_delivered_after_the_redrive() {
         assert_eq!(leased[0]["payload"], expected);
         fixture.ack("g", &leased);
     }
-    clock.advance_until("the tombstone is removed", || !has_record(&fixture, 1));
+}
+
+#[test]
+fn deletion_purges_the_buffers_and_the_lanes_of_a_group() {
+    let fixture = Fixture::zones();
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
+    let messages = [("a", "dead"), ("a", "in lane"), ("b", "buffered")];
+    fixture.publish("t", &messages);
+    fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "");
+    wait::until("the message is in its lane", || {
+        fixture.get("/v1/groups/g")["partitions"][0]["share"]["lane_bytes"].as_u64() > Some(0)
+    });
+    assert_eq!(fixture.get("/v1/groups/g")["ready_records"], 1);
+    let offsets = json!({ "offsets": [{ "partition": 0, "offset": 3 }] });
+    fixture.post("/v1/topics/t/messages:delete", offsets);
+    fixture.post(
+        "/v1/groups/g/keys:skip",
+        json!({ "topic": "t", "message_key": "a" }),
+    );
+    fixture.publish("t", &[("a", "new"), ("b", "new")]);
+    assert_eq!(payloads(&fixture.lease("g", "t", 2)), ["new", "new"]);
+}
+
+#[test]
+fn ordered_group_that_retention_overtakes_waits_for_a_skip() {
+    let fixture = Fixture::standalone();
+    let configure =
+        |settings| fixture.call("PATCH", "/v1/topics/t", &json!({ "settings": settings }));
+    fixture.create_topic(
+        "t",
+        1,
+        json!({ "corelog.order": "key", "segment.ms": "100" }),
+    );
+    // At this limit, the group reads nothing.
+    configure(json!({ "corelog.dead_letter.max.per.minute": "1" }));
+    fixture.publish("t", &[("dead", "dead")]);
+    fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "");
+    fixture.publish("t", &[("a", "old"), ("b", "old")]);
+    configure(json!({ "retention.bytes": "0" }));
+    wait::until("the group reports the gap", || {
+        fixture.get("/v1/groups/g")["partitions"][0]["share"]["stall"] == "gap"
+    });
+    configure(json!({ "retention.bytes": "-1", "corelog.dead_letter.max.per.minute": "-1" }));
+    fixture.publish("t", &[("a", "new")]);
+    assert!(fixture.poll("g", "t", 10).is_empty());
+    assert_eq!(
+        fixture.get("/v1/groups/g/paused-keys?topic=t")["paused"][1]["lost"],
+        2
+    );
+    fixture.post(
+        "/v1/groups/g/keys:skip",
+        json!({ "topic": "t", "partition": 0 }),
+    );
+    assert_eq!(payloads(&fixture.lease("g", "t", 1)), ["new"]);
 }

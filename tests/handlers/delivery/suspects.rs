@@ -29,7 +29,9 @@ fn worker_gets_a_suspect_only_while_it_holds_nothing_else() {
     publish(&fixture, 1, "held");
     let held = lease(&fixture, "first", LONG_LEASE_MS);
     publish(&fixture, 0, "suspect");
-    lease(&fixture, "crashed", 100);
+    for _ in 0..2 {
+        lease(&fixture, "crashed", 100);
+    }
     for _ in 0..8 {
         assert!(fetch(&fixture, "first", LONG_LEASE_MS, 300).is_empty());
     }
@@ -48,8 +50,9 @@ fn suspect_is_not_leased_to_a_fetch_whose_client_may_have_left() {
     let fixture = Fixture::standalone();
     fixture.create_topic("jobs", 2, json!({}));
     publish(&fixture, 0, "suspect");
+    lease(&fixture, "crashed", 100);
     lease(&fixture, "crashed", 4_000);
     // The fetch ends when the suspect is due, which is more than a second later.
     assert!(fetch(&fixture, "second", LONG_LEASE_MS, 20_000).is_empty());
-    assert_eq!(lease(&fixture, "second", LONG_LEASE_MS)[0]["attempt"], 2);
+    assert_eq!(lease(&fixture, "second", LONG_LEASE_MS)[0]["attempt"], 3);
 }

@@ -147,7 +147,8 @@ fn copies_and_dead_letters_outlive_the_topic() {
     fixture.publish("t", &[("a", "4")]);
     let offsets = json!({ "offsets": [{ "partition": 0, "offset": 5 }] });
     fixture.post("/v1/topics/t/messages:delete", offsets);
-    let traced = expect(&fixture, key("a"), &states);
+    // The deletion purges the delayed message and the last one, which no worker has received.
+    let traced = expect(&fixture, key("a"), &states[1..]);
     assert!(traced.iter().all(|message| message["removed"] == true));
     expect(
         &fixture,
@@ -155,13 +156,8 @@ fn copies_and_dead_letters_outlive_the_topic() {
         &states[1..2],
     );
 
-    // An idle group releases its buffers, from which it could still deliver the last message.
-    fixture
-        .cluster
-        .clock
-        .advance_until("the message is lost", || {
-            fixture.get("/v1/groups/g")["partitions"][0]["expired_records"] == 1
-        });
+    let group = fixture.get("/v1/groups/g");
+    assert_eq!(group["partitions"][0]["expired_records"], 2);
     commit(&fixture, "c", 1);
     expect(
         &fixture,

@@ -5,7 +5,8 @@
 //! so they use a [`fetch`], which is bounded by the memory budget and waits for uncommitted batches.
 //!
 //! Invariants:
-//! 1. A log is loaded only after every batch from its start to its end has been applied, once and in order.
+//! 1. A log is loaded only after every batch from its start, or from the snapshot that its last batch names, has been
+//!    applied, once and in order.
 //! 2. An unreadable log is unavailable, and never counts as empty or as shorter. Its read is repeated until it succeeds.
 //! 3. If a deletion overtakes the replay, the state is discarded and the replay starts again.
 
@@ -33,6 +34,9 @@ const FETCH_WAIT_MS: u64 = 3_000;
 /// The replay of one read ends with the batch that reaches this many decompressed bytes.
 const REPLAY_BYTES_MAX: usize = 4 * SCAN_READ_BYTES;
 
+/// Returns the offset from which a log that ends with this batch must be replayed, or the reason why the batch is invalid.
+pub(in crate::core_state) type ReplayStart = fn(&Bytes) -> Result<Offset, String>;
+
 /// The progress of the replay of one log.
 #[derive(Debug)]
 pub(super) struct Loader {
@@ -43,6 +47,9 @@ pub(super) struct Loader {
     next: Offset,
     state: LoadState,
     read: Read,
+    replay_start: Option<ReplayStart>,
+    /// Whether the last batch has yet to be read and passed to `replay_start`.
+    is_seeking: bool,
 }
 
 /// Whether a log can serve requests.
@@ -100,14 +107,16 @@ impl From<Rejection> for ReadError {
 }
 
 impl Loader {
-    /// Starts the replay of a log at its start offset.
-    pub fn new(log: PartitionId, start: Offset) -> Self {
+    /// Starts the replay of a log that has the offsets from `start`.
+    pub fn new(log: PartitionId, start: Offset, replay_start: Option<ReplayStart>) -> Self {
         Self {
             log,
             start,
             next: start,
             state: LoadState::Loading,
             read: Read::Due,
+            replay_start,
+            is_seeking: replay_start.is_some(),
         }
     }
 
@@ -132,14 +141,15 @@ impl Loader {
         }
         // An earlier leader has requested the deletion.
         if self.next < offsets.start {
-            *self = Self::new(self.log, offsets.start);
+            *self = Self::new(self.log, offsets.start, self.replay_start);
             return Some(Step::Restart);
         }
         if self.read == Read::Paused {
             return None;
         }
         self.read = Read::InFlight;
-        Some(Step::Read(self.next))
+        let last = Offset(offsets.end.0 - 1);
+        Some(Step::Read(if self.is_seeking { last } else { self.next }))
     }
 
     /// Completes a [`Step::Read`], and passes each batch to `apply`. That returns the decompressed size of the batch in
@@ -150,21 +160,36 @@ impl Loader {
         cx: &mut Context,
         apply: impl FnMut(&BatchHeader, Bytes) -> Result<usize, String>,
     ) {
-        let from = self.next;
-        match result.map(|chunks| self.replay(chunks, apply)) {
+        let before = (self.is_seeking, self.next);
+        let result = result.map(|chunks| match self.replay_start {
+            Some(replay_start) if self.is_seeking => self.seek(chunks, replay_start),
+            _ => self.replay(chunks, apply),
+        });
+        let has_progress = (self.is_seeking, self.next) != before;
+        match result {
             // Only progress shows that an unreadable log has recovered. A timeout or an empty read does not.
-            Ok(Ok(())) if self.next > from => self.state = LoadState::Loading,
+            Ok(Ok(())) if self.next > before.1 => self.state = LoadState::Loading,
             Ok(Ok(())) | Err(ReadError::Unavailable) => {}
             Ok(Err(reason)) => self.invalidate(reason, cx),
             Err(ReadError::Unreadable(reason)) => self.fail(LoadState::Unreadable, reason, cx),
             Err(ReadError::Corrupt(reason)) => self.fail(LoadState::Corrupt, reason, cx),
         }
         // A read that fails immediately would otherwise be repeated in a tight loop.
-        self.read = if self.next > from {
+        self.read = if has_progress {
             Read::Due
         } else {
             Read::Paused
         };
+    }
+
+    fn seek(&mut self, chunks: BatchChunks, replay_start: ReplayStart) -> Result<(), String> {
+        if let Some(batch) = chunks.into_iter().flat_map(corelog_batch::batches).next() {
+            let (_, bytes) = batch.map_err(|error| error.to_string())?;
+            self.start = self.start.max(replay_start(&bytes)?);
+            self.next = self.start;
+            self.is_seeking = false;
+        }
+        Ok(())
     }
 
     fn replay(
@@ -277,7 +302,7 @@ mod tests {
             topic: TopicId([1; 16]),
             partition: PartitionIndex(0),
         };
-        let mut loader = Loader::new(log, Offset(2));
+        let mut loader = Loader::new(log, Offset(2), None);
         let offsets = Offset(5)..Offset(9);
         assert_eq!(loader.next_step(offsets.clone()), Some(Step::Restart));
         assert_eq!(

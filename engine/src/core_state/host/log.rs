@@ -29,7 +29,7 @@ impl<M: Hosted> HostedLog<M> {
     pub(super) fn new(machine: M, replica: &Replica) -> Self {
         Self {
             machine,
-            loader: Loader::new(replica.partition(), replica.log().start()),
+            loader: Loader::new(replica.partition(), replica.log().start(), M::REPLAY_START),
             writer: Writer::new(replica.log().end()),
             snapshots: Snapshots::default(),
             deadline: None,
@@ -190,7 +190,8 @@ impl<M: Hosted> HostedLog<M> {
             let written = uncommitted.end..self.writer.uncommitted().end;
             self.snapshots.on_written(progress, written, cx.now);
         }
-        if let Some(start) = self.snapshots.take_truncation(uncommitted.start)
+        if let Some(snapshot) = self.snapshots.take_truncation(uncommitted.start)
+            && let start = snapshot.min(self.machine.retained_from().unwrap_or(snapshot))
             && start > replica.log().start()
         {
             let start = start.min(replica.high_watermark());

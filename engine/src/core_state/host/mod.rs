@@ -7,7 +7,7 @@
 //! Invariants:
 //! 1. A machine exists only on a leader whose epoch entry is committed. It is dropped in the step in which that leadership
 //!    ends, the log fails or an accepted append fails, because its state may have transitions that are never committed.
-//! 2. A machine serves requests only after its entire log is committed and replayed. An unreadable or invalid log is
+//! 2. A machine serves requests only after its log is committed and replayed to the end. An unreadable or invalid log is
 //!    unavailable, and never counts as empty.
 //! 3. The host is the only writer of the log, and appends the batches in order. If the replica refuses one, a machine that
 //!    has applied it waits for a later attempt, and a machine that [applies at the commit](StateMachine::APPLIES_AT_COMMIT)
@@ -15,7 +15,7 @@
 //! 4. An effect that a machine has withheld is performed only after all batches that it has emitted by the end of that
 //!    call are committed.
 //! 5. Every request of a dropped machine gets an error, and the results of its calls never reach its successor.
-//! 6. The log is truncated only to the start of a snapshot that is complete and committed.
+//! 6. The log is truncated only to what a complete and committed snapshot needs.
 //! 7. Uncommitted batches and withheld effects are bounded: by [`Host::admit`] and the commit timeout, or by the machine
 //!    itself if it applies at the commit. [`Host::run`] writes at most one part of a snapshot. A full disk stops no append,
 //!    but the machine is told, so that it can postpone the optional ones.
@@ -30,7 +30,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::fmt::Debug;
 
-pub(super) use self::loader::{LoadState, fetched_batches};
+pub(super) use self::loader::{LoadState, ReplayStart, fetched_batches};
 use self::loader::{ReadError, Step};
 pub(super) use self::log::HostedLog;
 use super::calls::{Caller, LogKind, Purpose};
@@ -55,6 +55,9 @@ pub(super) trait Hosted: StateMachine<Call: Call<Response = Self::CallResponse>>
     /// Whether the log is read from its replica instead of with a fetch. See [`loader`].
     const READS_REPLICA: bool = false;
 
+    /// For a log that keeps old batches only for their content: finds the start of the replay in its last batch.
+    const REPLAY_START: Option<ReplayStart> = None;
+
     type Settings: Debug;
 
     /// A machine with empty state, or `None` if the replica is not a log of this kind.
@@ -63,6 +66,11 @@ pub(super) trait Hosted: StateMachine<Call: Call<Response = Self::CallResponse>>
     /// Replaces the state of an unusable replay with that of a new machine.
     fn discard_state(&mut self, empty: Self) {
         *self = empty;
+    }
+
+    /// The lowest offset that the latest complete snapshot refers to, if that may precede the snapshot.
+    fn retained_from(&self) -> Option<Offset> {
+        None
     }
 
     fn envelope(response: Self::Response) -> Response;

@@ -17,7 +17,7 @@ use super::storage::StorageAllowance;
 use crate::context::Environment;
 use crate::core_state::calls::LogKind;
 use crate::core_state::context::CoreContext;
-use crate::core_state::host::{Hosted, HostedLog};
+use crate::core_state::host::{Hosted, HostedLog, ReplayStart};
 use crate::disk::DiskLevel;
 use crate::fairness::SharedLimit;
 use crate::ids::{Offset, PartitionId, TenantId};
@@ -411,6 +411,8 @@ impl StateMachine for RetryLog {
 impl Hosted for RetryLog {
     const KIND: LogKind = LogKind::Retry;
 
+    const REPLAY_START: Option<ReplayStart> = Some(SharePartition::replay_start);
+
     type Settings = ShareSettings;
 
     fn create(replica: &Replica, settings: &ShareSettings, env: &Environment) -> Option<Self> {
@@ -444,6 +446,10 @@ impl Hosted for RetryLog {
     /// Keeps the deferred requests and the charges.
     fn discard_state(&mut self, empty: Self) {
         self.partition = empty.partition;
+    }
+
+    fn retained_from(&self) -> Option<Offset> {
+        Some(self.partition.retained_from())
     }
 
     fn envelope(response: ShareResponse) -> Response {

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use super::Budget;
 use super::admission::key_hash;
-use super::delays::{self, is_delayed_head};
+use super::delays::is_delayed_head;
 use super::draining::Draining;
 use super::entry::{Entry, KeyHash, Reason};
 use super::state::State;
@@ -20,17 +20,20 @@ use crate::share::{
 const LISTED_KEYS_MAX: u32 = 10_000;
 
 /// The list of paused keys counts at most this many parked messages of each key.
-const COUNTED_SUCCESSORS_MAX: usize = 256;
+const COUNTED_SUCCESSORS_MAX: usize = 1_024;
 
 /// [`paused_messages`] examines at most this many blocked keys.
 const EXAMINED_KEYS_MAX: usize = 1_024;
+
+/// [`ready`] counts at most this many due messages, and as many lanes.
+const COUNTED_READY_MAX: usize = 16_384;
 
 /// The part of the status that follows from the durable tables.
 pub(super) fn status(state: &State) -> ShareStatus {
     let State {
         window,
         parked,
-        backlogs,
+        lanes,
         progress,
         ..
     } = state;
@@ -38,17 +41,20 @@ pub(super) fn status(state: &State) -> ShareStatus {
     let first_run = window
         .first_unparked()
         .map(|(first, run)| (first, run.timestamp_ms));
-    let first_backlog = backlogs
+    let first_in_lane = lanes
         .oldest()
-        .map(|(_, backlog)| (backlog.cursor, backlog.timestamp_ms));
+        .map(|(first, chunk)| (first, chunk.timestamp_ms));
     let first_parked = parked
         .next(0)
         .filter(|(offset, _)| !state.awaits_frontier(*offset))
         .map(|(offset, message)| (offset, message.timestamp_ms));
-    let in_source = first_run.into_iter().chain(first_backlog).min();
-    let oldest = in_source.into_iter().chain(first_parked).min();
-    let parked_count = if holds(Rule::LagIncludesParked) {
-        parked.len() as u64
+    let oldest = [first_run, first_in_lane, first_parked]
+        .into_iter()
+        .flatten()
+        .min();
+    let gaps = parked.count(Reason::Lost) + u64::from(progress.gap.is_some());
+    let stored = if holds(Rule::LagIncludesParked) {
+        parked.len() as u64 - parked.count(Reason::Lost) + lanes.messages()
     } else {
         0
     };
@@ -56,21 +62,20 @@ pub(super) fn status(state: &State) -> ShareStatus {
     ShareStatus {
         start_offset: Offset(oldest.map_or(progress.frontier, |oldest| oldest.0)),
         read_offset: Offset(progress.frontier),
-        source_cursor: Offset(in_source.map_or(progress.frontier, |oldest| oldest.0)),
-        unfinished: backlogs
-            .messages()
-            .saturating_add(counts.messages + parked_count),
-        unfinished_bytes: backlogs
-            .bytes()
-            .saturating_add(counts.bytes)
-            .saturating_add(parked.copy_bytes()),
+        source_cursor: Offset(first_run.map_or(progress.frontier, |oldest| oldest.0)),
+        unfinished: counts.messages.saturating_add(stored),
+        unfinished_bytes: counts
+            .bytes
+            .saturating_add(parked.copy_bytes() + lanes.bytes()),
         oldest_timestamp_ms: oldest
             .map(|oldest| oldest.1)
             .filter(|timestamp_ms| *timestamp_ms > 0),
         leased: counts.leased,
-        retrying: retries.saturating_sub(counts.parked - counts.delayed) + counts.failed,
+        retrying: retries.saturating_sub(counts.repeated) + counts.failed,
         delayed: parked.count(Reason::Delayed).saturating_sub(counts.delayed),
-        paused_keys: parked.count(Reason::Paused),
+        paused_keys: parked.count(Reason::Paused) + gaps,
+        gaps,
+        lane_bytes: state.lane_bytes(),
         held_keys: state.held_keys.len() as u64,
         dead_letters_pending: state.dead_letters.len() as u64,
         totals: progress.totals.clone(),
@@ -78,22 +83,42 @@ pub(super) fn status(state: &State) -> ShareStatus {
     }
 }
 
-/// See [`ShareStatus::paused_messages`].
-pub(super) fn paused_messages(state: &State) -> u64 {
-    let paused_keys = state.parked.count(Reason::Paused);
-    let blocking = state.parked.failure_offsets().take(EXAMINED_KEYS_MAX);
-    blocking
-        .filter_map(|offset| state.parked.get(offset))
-        .filter(|parked| parked.reason == Reason::Paused)
-        .take(paused_keys as usize)
-        .map(|parked| waiting(state, parked.key))
-        .fold(paused_keys, u64::saturating_add)
+/// See [`ShareStatus::ready`].
+pub(super) fn ready(state: &State, now_ms: u64) -> u64 {
+    let parked = &state.parked;
+    let due = parked.due(now_ms).take(COUNTED_READY_MAX).count();
+    // No chunk is opened while no worker fetches.
+    let lanes = state.lanes.requests.iter().take(COUNTED_READY_MAX);
+    let unopened =
+        lanes.filter(|key| state.lanes.get(*key).map(|lane| lane.first) == state.oldest_of(*key));
+    let stored = due + parked.redriven_ready() + parked.waiting_ready() + unopened.count();
+    state.window.counts().ready + stored as u64
 }
 
-/// The number of messages of a blocked key that wait in the source.
-fn waiting(state: &State, key: KeyHash) -> u64 {
-    let backlog = state.backlogs.get(key).map_or(0, |backlog| backlog.count);
-    backlog.saturating_add(state.window.queue(key).count() as u64)
+/// See [`ShareStatus::paused_messages`].
+pub(super) fn paused_messages(state: &State) -> u64 {
+    let blocking = state.parked.failure_offsets().take(EXAMINED_KEYS_MAX);
+    blocking
+        .filter_map(|offset| Some((offset, state.parked.get(offset)?)))
+        .filter(|(offset, parked)| {
+            !parked.reason.has_copy() && state.parked.first_of(parked.key) == Some(*offset)
+        })
+        .map(|(offset, parked)| waiting(state, parked.key, offset + 1))
+        .fold(state.parked.count(Reason::Paused), u64::saturating_add)
+}
+
+/// The number of messages of `key` that are known to wait at or after the offset `from`.
+fn waiting(state: &State, key: KeyHash, from: u64) -> u64 {
+    let lane = state.lanes.get(key).filter(|lane| lane.last >= from);
+    let parked = state.parked.queue(key).take(COUNTED_SUCCESSORS_MAX);
+    let is_message = |offset: &u64| {
+        state
+            .parked
+            .get(*offset)
+            .is_some_and(|row| row.reason != Reason::Lost)
+    };
+    let rows = parked.filter(is_message).chain(state.window.queue(key));
+    lane.map_or(0, |lane| lane.messages) + rows.filter(|offset| *offset >= from).count() as u64
 }
 
 pub(super) fn list_paused(state: &State, from: Offset, limit: u32, now_ms: u64) -> Vec<PausedKey> {
@@ -103,22 +128,25 @@ pub(super) fn list_paused(state: &State, from: Offset, limit: u32, now_ms: u64) 
         if parked.reason == Reason::Delayed && !is_delayed_head(failure.offset.0, state, now_ms) {
             return None;
         }
-        let successors = state.parked.successors(parked.key, failure.offset.0);
         Some(PausedKey {
-            waiting: waiting(state, parked.key)
-                + successors.take(COUNTED_SUCCESSORS_MAX).count() as u64,
-            retry_at_ms: (parked.reason != Reason::Paused).then_some(parked.due_ms),
+            waiting: waiting(state, parked.key, failure.offset.0 + 1),
+            retry_at_ms: parked.reason.has_copy().then_some(parked.due_ms),
             ..failure
         })
+    });
+    let gap = state.progress.gap.filter(|gap| gap.first >= from.0);
+    let gap = gap.map(|gap| PausedKey {
+        lost: gap.count,
+        ..PausedKey::new(None, gap.first, gap.since_ms)
     });
     let held = state
         .held_keys
         .listed_from(from.0)
         .map(|(key, held)| PausedKey {
-            waiting: waiting(state, key),
+            waiting: waiting(state, key, held.offset.0),
             ..held.clone()
         });
-    let mut keys = Vec::from_iter(failed.take(limit).chain(held.take(limit)));
+    let mut keys = Vec::from_iter(failed.take(limit).chain(held.take(limit)).chain(gap));
     keys.sort_by_key(|key| key.offset);
     // After a reset of a source, a key can be both paused and held.
     keys.dedup_by_key(|key| key.offset);
@@ -126,10 +154,15 @@ pub(super) fn list_paused(state: &State, from: Offset, limit: u32, now_ms: u64) 
     keys
 }
 
-/// The offset of the failed message that blocks `key`.
+/// The offset of the failed or lost message that blocks `key`.
 pub(super) fn failed_head(state: &State, key: KeyHash) -> Option<u64> {
     let offset = state.parked.first_of(key)?;
-    (state.parked.get(offset)?.reason != Reason::Delayed).then_some(offset)
+    match state.parked.get(offset)?.reason {
+        Reason::Delayed | Reason::Waiting => None,
+        // The lane may have earlier messages, and a repeated skip of their dead letter must not skip the gap.
+        Reason::Lost => state.oldest_of(key).filter(|oldest| *oldest == offset),
+        Reason::Retry | Reason::Redriven | Reason::Paused => Some(offset),
+    }
 }
 
 pub(super) fn skip(
@@ -139,6 +172,14 @@ pub(super) fn skip(
     state: &mut State,
     cx: &ShareContext,
 ) -> Result<Offset, Rejection> {
+    if let Some(gap) = state.progress.gap
+        && key.is_none()
+        && expected.is_none_or(|expected| expected.get() == gap.first)
+    {
+        state.progress.gap = None;
+        state.progress.totals.record_skip(gap.end);
+        return Ok(Offset(gap.first));
+    }
     let hash = key_hash(key, cx);
     draining.prepare(state, cx);
     // A delayed message is skipped only if it has successors here, or may have some in an added partition. An unchecked
@@ -162,7 +203,7 @@ pub(super) fn skip(
     if state.window.outstanding(hash).is_some() {
         return Err(Rejection::MessageLeased);
     }
-    give_up(offset, hash, state, cx);
+    give_up(offset, state);
     Ok(Offset(offset))
 }
 
@@ -174,36 +215,40 @@ pub(super) fn skip_paused(
 ) -> Vec<Offset> {
     offsets.truncate(LISTED_KEYS_MAX as usize);
     offsets.retain(|&Offset(offset)| {
-        let paused = state
-            .parked
-            .get(offset)
-            .filter(|_| is_paused(offset, state));
-        if let Some(paused) = paused {
-            give_up(offset, paused.key, state, cx);
+        let is_paused = is_paused(offset, state);
+        if is_paused {
+            give_up(offset, state);
             state.end_transition(cx);
         }
-        paused.is_some()
+        is_paused
     });
     offsets
 }
 
-fn give_up(offset: u64, hash: KeyHash, state: &mut State, cx: &ShareContext) {
+fn give_up(offset: u64, state: &mut State) {
+    // Lost messages have been counted as expired.
+    let is_gap = state
+        .parked
+        .get(offset)
+        .is_some_and(|row| row.reason == Reason::Lost);
     let totals = &mut state.progress.totals;
-    totals.count_skipped(1);
-    totals.skip_end = totals.skip_end.max(Offset(offset + 1));
-    delays::unpark(offset, hash, state, cx);
+    totals.count_skipped(u64::from(!is_gap));
+    totals.record_skip(offset + 1);
+    state.write(Entry::Unparked(offset));
 }
 
-/// Counts the unfinished messages below `offset` as skipped. The offsets within a backlog are unknown,
-/// so the count is interpolated for a backlog that spans `offset`.
+/// Counts the unfinished messages below `offset` as skipped. The offsets within a chunk are unknown,
+/// so the count is interpolated for a chunk that spans `offset`.
 pub(super) fn reset(Offset(offset): Offset, state: &mut State) {
     let totals = &mut state.progress.totals;
-    totals.count_skipped(state.backlogs.messages_below(offset));
+    totals.count_skipped(state.lanes.messages_below(offset));
     totals.count_skipped(state.window.messages_below(offset));
     totals.count_skipped(state.parked.messages_below(offset));
     totals.count_skipped(offset.saturating_sub(state.progress.frontier));
     totals.skip_end = Offset::ZERO;
     state.progress.frontier = offset;
+    state.progress.gap = None;
+    state.progress.purged_below = state.progress.purged_below.min(offset);
     state.write(Entry::Progress(state.progress.clone()));
     state.write(Entry::Reset);
 }
@@ -235,9 +280,9 @@ fn may_add(
         SubscriptionKind::Share => {
             // After a reset, the message may wait behind its key again.
             let is_waiting = state
-                .backlogs
+                .lanes
                 .get(hash)
-                .is_some_and(|backlog| backlog.cursor <= offset);
+                .is_some_and(|lane| lane.first <= offset);
             // The new partition of the key would lease its messages at the same time.
             let has_moved =
                 key.is_some() && draining.has_moved(key, cx) && holds(Rule::MovedKeyNotRedriven);

@@ -1,26 +1,15 @@
-//! Advances the frontier: each new source message enters the window, is parked until its delivery time,
-//! or is added to the backlog of its key.
-//!
-//! Invariants:
-//! 1. Under `corelog.order=key`, no message in the window waits behind a parked message or for a key that was held before
-//!    the message was read.
-//! 2. A message that must wait for its key enters only while the window is less than half full, so hot
-//!    keys cannot fill it. It is parked only while three quarters of the state are free.
-
-use alloc::collections::BTreeMap;
+//! Advances the frontier: each new source message enters the window, or is stored until its delivery time.
 
 use corelog_batch::RecordRef;
 
 use super::Budget;
 use super::delays::{self, Delayed};
 use super::draining::Draining;
-use super::entry::{Backlog, Entry, KeyHash, Phase, Reason, Run};
-use super::parked::TOMBSTONE_DUE_MS;
+use super::entry::{Entry, KeyHash, Phase, Run};
+use super::retention::expire_unread;
 use super::source_batch::SourceBatch;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
-use crate::limits::COPY_BYTES_MAX;
-use crate::mutations::{Rule, holds};
 use crate::share::{Contract, ShareContext, secret_hash};
 
 pub(super) fn key_hash(key: Option<&[u8]>, cx: &ShareContext) -> KeyHash {
@@ -40,71 +29,30 @@ pub(super) fn keyed_hash(bytes: &[u8], cx: &ShareContext) -> u64 {
     secret_hash(bytes, cx.subscription.secret)
 }
 
-pub(super) fn pending_run(key: KeyHash, record: &RecordRef, batch: &SourceBatch) -> Run {
+fn pending_run(key: KeyHash, record: &RecordRef, batch: &SourceBatch) -> Run {
     Run {
         count: 1,
         key,
         message_bytes: record.content_bytes() as u32,
         timestamp_ms: record.timestamp_ms(&batch.header).max(0) as u64,
         is_parked: false,
+        is_delayed: false,
         phase: Phase::Pending,
     }
 }
 
 /// The number of messages that the window can still take.
 pub(super) fn window_capacity(state: &State, cx: &ShareContext) -> u64 {
-    let messages = state.window.counts().messages;
-    if messages > 0 && state.message_memory_bytes() > cx.memory_bytes_max {
+    let window = &state.window;
+    let counts = window.counts();
+    // Messages that only wait for their key must leave memory for the copies of failed ones.
+    let has_queues = window.pending_count() as u64 > counts.ready;
+    let is_short_of_memory = state.message_memory_bytes() > cx.memory_bytes_max
+        || (has_queues && window.memory_bytes() > cx.memory_bytes_max / 2);
+    if counts.messages > 0 && is_short_of_memory {
         return 0;
     }
-    (cx.settings.window_messages_max as u64).saturating_sub(messages)
-}
-
-/// Whether the next message of an ordered key may enter the window (invariants 1 and 2).
-pub(super) fn key_has_capacity(
-    state: &State,
-    key: KeyHash,
-    offset: u64,
-    cx: &ShareContext,
-) -> bool {
-    let window = &state.window;
-    let queued = window.queue(key).count();
-    let is_head = queued == 0 && window.outstanding(key).is_none();
-    let can_wait = queued < cx.settings.key_queue_max
-        && window.counts().messages < cx.settings.window_messages_max as u64 / 2
-        && window.memory_bytes() < cx.memory_bytes_max / 2;
-    (is_head || can_wait) && !state.is_blocked(key, offset)
-}
-
-/// Returns the backlog with one more message.
-pub(super) fn extend_backlog(backlog: Option<Backlog>, offset: u64, run: &Run) -> Backlog {
-    let timestamp_ms = run.timestamp_ms;
-    let old = backlog.unwrap_or(Backlog {
-        cursor: offset,
-        last: offset,
-        count: 0,
-        bytes: 0,
-        timestamp_ms,
-        is_truncated: false,
-        first: None,
-    });
-    Backlog {
-        cursor: old.cursor.min(offset),
-        last: old.last.max(offset),
-        count: old.count + 1,
-        bytes: old.bytes + run.bytes(),
-        timestamp_ms: if offset < old.cursor {
-            timestamp_ms
-        } else {
-            old.timestamp_ms
-        },
-        is_truncated: old.is_truncated,
-        first: if offset <= old.cursor {
-            Some(offset)
-        } else {
-            old.first
-        },
-    }
+    (cx.settings.window_messages_max as u64).saturating_sub(counts.messages)
 }
 
 /// Performs one transition, and returns whether the frontier moved.
@@ -122,7 +70,6 @@ pub(super) fn advance(
         budget,
         records_left: cx.settings.scan_records,
         run: None,
-        backlogs: BTreeMap::new(),
     };
     while step.capacity(cx) > 0 {
         let frontier = step.state.progress.frontier;
@@ -130,7 +77,7 @@ pub(super) fn advance(
             Lookup::Batch(batch) => step.admit_batch(batch, frontier, cx),
             Lookup::Gap(end) => end,
             Lookup::Deleted(end) => {
-                step.state.expire(frontier..end);
+                expire_unread(end, step.state, cx);
                 end
             }
             Lookup::Uncached => break,
@@ -140,21 +87,17 @@ pub(super) fn advance(
         }
     }
     step.write_run();
-    for (key, backlog) in step.backlogs {
-        state.write(Entry::Backlog(key, Some(backlog)));
-    }
     state.end_transition(cx);
     state.progress.frontier > start
 }
 
-/// Accumulates changes, so that a run or a backlog is logged once per transition.
+/// Accumulates changes, so that a run is logged once per transition.
 struct Step<'a> {
     state: &'a mut State,
     draining: &'a mut Draining,
     budget: &'a mut Budget,
     records_left: usize,
     run: Option<(u64, Run)>,
-    backlogs: BTreeMap<KeyHash, Backlog>,
 }
 
 impl Step<'_> {
@@ -206,73 +149,20 @@ impl Step<'_> {
             return true;
         }
         if let Some(delayed) = Delayed::find(batch, offset, cx) {
-            if delayed.bytes() > COPY_BYTES_MAX {
-                return false;
+            let bytes = delayed.bytes();
+            let is_stored = delayed.store(key, self.state, cx);
+            if is_stored {
+                self.budget.spend(bytes);
             }
-            if !self.must_stay_in_source(key, offset, cx) {
-                if cx.is_congested || !self.state.admits_copy(delayed.bytes(), cx) {
-                    return false;
-                }
-                self.budget.spend(delayed.bytes());
-                delayed.park(key, self.state);
-                return true;
-            }
+            return is_stored;
         }
-        if !key.is_ordered() {
-            self.extend_run(offset, run);
-            return true;
-        }
-        self.write_run();
-        let backlog = self
-            .backlogs
-            .get(&key)
-            .copied()
-            .or_else(|| self.state.backlogs.get(key));
-        if backlog.is_none() && key_has_capacity(self.state, key, offset, cx) {
+        if key.is_ordered() {
+            self.write_run();
             self.state.write(Entry::Run(offset, run));
-        } else if key == KeyHash::PARTITION || !holds(Rule::BacklogBypassed) {
-            return false;
-        } else if backlog.is_some() || !self.park_tombstone(batch, offset, key, cx) {
-            self.backlogs
-                .insert(key, extend_backlog(backlog, offset, &run));
+        } else {
+            self.extend_run(offset, run);
         }
         true
-    }
-
-    /// Whether a message must join the backlog of its key instead of being parked (invariant 2).
-    fn must_stay_in_source(&self, key: KeyHash, offset: u64, cx: &ShareContext) -> bool {
-        key != KeyHash::PARTITION
-            && self.state.is_blocked(key, offset)
-            && delays::is_short_of_room(self.state, cx)
-    }
-
-    /// Copies a tombstone that directly follows a parked message, and returns whether it did. In a backlog, it would
-    /// keep all later tombstones in the source for as long as its key is paused.
-    fn park_tombstone(
-        &mut self,
-        batch: &SourceBatch,
-        offset: u64,
-        key: KeyHash,
-        cx: &ShareContext,
-    ) -> bool {
-        if self.state.parked.blocks(key, offset)
-            && !cx.is_congested
-            && !cx.is_over_quota
-            && cx.is_source_compacted()
-            && !self.must_stay_in_source(key, offset, cx)
-            && holds(Rule::TombstoneDelivered)
-            && let Some(message) = batch.messages(offset).next()
-            && message.value.is_none()
-            && message.bytes() <= COPY_BYTES_MAX
-        {
-            self.budget.spend(message.bytes());
-            let is_marked = holds(Rule::CopiedTombstoneKept);
-            let due_ms = if is_marked { TOMBSTONE_DUE_MS } else { 0 };
-            self.state
-                .write(Entry::Parked(key, Reason::Delayed, due_ms, message));
-            return true;
-        }
-        false
     }
 
     fn extend_run(&mut self, offset: u64, next: Run) {

@@ -3,12 +3,13 @@
 //! Invariant 1: content that the next step needs is evicted only by the core's limit on all content, so a
 //! small memory limit reduces throughput but does not stop delivery.
 
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::Budget;
-use super::copies::{Copies, within};
+use super::copies::{Copies, copy_memory_bytes, within};
+use super::entry::{Chunk, CopyRef, Reason};
 use super::oversized::next_omitted;
-use super::parked::CopyRef;
 use super::reads::Reader;
 use super::source_cache::SourceCache;
 use super::source_loader::SourceLoader;
@@ -24,31 +25,44 @@ const READ_BYTES_MIN: usize = 4 << 10;
 /// The delay before content that exceeded its limit is read again, in milliseconds.
 const RELEASED_BACKOFF_MS: u64 = 1_000;
 
+/// The interval between checks for obsolete copies while lanes wait for room, in milliseconds.
+const TRIM_INTERVAL_MS: u64 = 200;
+
+/// A waiting message is read again together with this many of its successors.
+const SUCCESSORS_MAX: usize = 64;
+
 /// Copies are loaded when one of the next `COPIES_LOW` of a queue is uncached, up to `COPIES_HIGH`.
 const COPIES_LOW: usize = 16;
 const COPIES_HIGH: usize = 1_024;
 
 /// The content that is needed in addition to that of failed messages.
-pub(super) struct Needs<'a> {
+pub(super) struct Needs {
     /// Whether workers are fetching.
     pub has_demand: bool,
+    /// The frontier, if it is to advance.
     pub frontier: Option<u64>,
-    pub rescan: Option<u64>,
+    /// Whether there is room for the next read from the frontier.
+    pub has_room: bool,
+    /// A pending message that is about to be moved to its lane.
+    pub spilled: Option<u64>,
     /// A leased message that is about to be copied.
     pub leased: Option<u64>,
-    pub dead_letters: &'a [CopyRef],
+    pub copies: Vec<CopyRef>,
+    pub chunks: Vec<Chunk>,
 }
 
 #[derive(Debug)]
 pub(super) struct Buffers {
     pub source: SourceCache,
     pub copies: Copies,
-    /// For failed or leased messages, ready messages, the rescan and the frontier.
+    /// For failed or leased messages, ready messages, the sweep and the frontier.
     loaders: [SourceLoader; 4],
     /// The level with which `source` was read.
     isolation: Isolation,
     /// When the content last exceeded its limit, until it is read again.
     released_at: Option<Monotonic>,
+    /// When obsolete copies were last dropped.
+    trimmed_at: Monotonic,
 }
 
 /// The memory that is available for content, in bytes.
@@ -73,6 +87,7 @@ impl Buffers {
             copies: Copies::new(log),
             loaders: [1, 2, 3, 4].map(|id| SourceLoader::new(Reader::new(source, id))),
             released_at: None,
+            trimmed_at: Monotonic(0),
             isolation: Isolation::default(),
         }
     }
@@ -132,7 +147,7 @@ impl Buffers {
     }
 
     pub fn decode(&mut self, state: &State, budget: &mut Budget, cx: &ShareContext) {
-        let bytes_max = (capacity_bytes(state, cx) / 4).max(2 * READ_BYTES_MIN);
+        let bytes_max = (capacity_bytes(state, cx) / 8).max(2 * READ_BYTES_MIN);
         for loader in &mut self.loaders {
             loader.decode(&mut self.source, bytes_max, budget, cx);
         }
@@ -144,7 +159,7 @@ impl Buffers {
         if self.content_bytes() > cx.content_bytes_max {
             self.loaders.iter_mut().for_each(SourceLoader::discard);
             self.source.release_below(u64::MAX);
-            self.copies.retain(&[]);
+            self.copies.retain(|_, _| false);
             self.released_at = Some(now);
         }
         let is_limited = cx.content_bytes_max < usize::MAX;
@@ -154,11 +169,19 @@ impl Buffers {
             return;
         }
         // A leased message can still fail after the last fetch, and the source may have removed it by then.
-        let is_idle = !needs.has_demand && state.window.counts().leased == 0;
+        let is_idle = !needs.has_demand
+            && state.window.counts().leased == 0
+            && needs.frontier.or(needs.spilled).is_none()
+            && !(state.has_stopped_messages && state.admits_chunks(cx));
         let capacity = capacity_bytes(state, cx);
         let kept_bytes = if is_idle { 0 } else { capacity };
-        self.update_source(needs, capacity, kept_bytes / 4 * 3, state, cx);
-        self.update_copies(needs, capacity, kept_bytes / 4, state, cx);
+        let source_bytes = if state.lane_bytes() > 0 {
+            kept_bytes / 8 * 3
+        } else {
+            kept_bytes / 4 * 3
+        };
+        self.update_source(needs, capacity, source_bytes, state, cx);
+        self.update_copies(needs, capacity, kept_bytes - source_bytes, state, cx);
     }
 
     fn update_source(
@@ -192,20 +215,22 @@ impl Buffers {
             .first_unparked()
             .map_or(state.progress.frontier, |(first, _)| first);
         source.release_below(
-            [needs.rescan, ready]
+            [needs.spilled, ready]
                 .into_iter()
                 .flatten()
                 .fold(first_run, u64::min),
         );
         source.trim(
             kept_bytes,
-            &[failed, ready, needs.rescan, needs.frontier, ahead],
+            &[failed, ready, needs.spilled, needs.frontier, ahead],
             window,
         );
 
         // Only a large batch fills the cache this far. The next one waits until its messages are leased.
-        let is_overfull = source.memory_bytes() > 2 * cx.settings.buffer_bytes;
-        let next = if !is_overfull {
+        let is_overfull = source.memory_bytes() > cx.settings.buffer_bytes;
+        let next = if !needs.has_room {
+            None
+        } else if !is_overfull {
             ahead.or(needs.frontier)
         } else if ready.is_none() {
             needs.frontier
@@ -218,7 +243,7 @@ impl Buffers {
         let reads = [
             (failed, reread_bytes),
             (ready, reread_bytes),
-            (needs.rescan, read_bytes),
+            (needs.spilled, read_bytes),
             (next, read_bytes),
         ];
         for (loader, (offset, bytes_max)) in self.loaders.iter_mut().zip(reads) {
@@ -241,6 +266,9 @@ impl Buffers {
         let parked = &state.parked;
         let now_ms = cx.now.wall.0;
         let copies = &mut self.copies;
+        if copies.is_reading() {
+            return;
+        }
         let needed = |count: usize| {
             let bytes_max = capacity / 16;
             let failed = state
@@ -248,7 +276,7 @@ impl Buffers {
                 .failed(Origin::RetryLog)
                 .take(count)
                 .filter_map(|failed| parked.get(failed.first));
-            let mut needed = Vec::from(needs.dead_letters);
+            let mut needed = needs.copies.clone();
             needed.extend(within(failed.map(|message| message.copy), bytes_max));
             if needs.has_demand {
                 needed.extend(within(
@@ -259,23 +287,61 @@ impl Buffers {
                     parked.due(now_ms).take(count).map(|message| message.copy),
                     bytes_max,
                 ));
+                needed.extend(within(
+                    parked
+                        .waiting()
+                        .take(count)
+                        .map(|(_, message)| message.copy),
+                    bytes_max,
+                ));
             }
             needed
         };
-        if copies.is_reading() {
-            return;
-        }
-        if copies.cached_bytes() > kept_bytes {
-            copies.retain(&needed(COPIES_HIGH));
+        let now = cx.now.monotonic;
+        // A key that fails leaves the rest of its chunk behind, which takes the room of other lanes.
+        let may_block_lanes = state.lanes.requests.len() > 0
+            && copies.cached_bytes() >= capacity / 2
+            && now.ms_since(self.trimmed_at) >= TRIM_INTERVAL_MS;
+        if copies.cached_bytes() > kept_bytes || may_block_lanes {
+            self.trimmed_at = now;
+            let in_chunks = needs.chunks.iter().flat_map(|chunk| chunk.copies());
+            let all = needed(COPIES_HIGH).into_iter().chain(in_chunks);
+            let log_offsets = BTreeSet::from_iter(all.map(|copy| copy.log_offset));
+            copies.retain(|log_offset, message| {
+                log_offsets.contains(&log_offset) || is_open(message.offset.0, log_offset, state)
+            });
+            if copies.cached_bytes() > kept_bytes {
+                copies.retain(|log_offset, _| log_offsets.contains(&log_offset));
+            }
         }
         let is_low = needed(COPIES_LOW)
             .iter()
             .any(|copy| copies.get(*copy).is_none());
-        let missing = if is_low {
-            needed(COPIES_HIGH)
-        } else {
-            Vec::new()
-        };
-        copies.load(&missing, read_bytes(capacity, cx), cx);
+        let mut missing = Vec::new();
+        if is_low {
+            missing = needed(COPIES_HIGH);
+            // The successors are in the same batch, which would otherwise be read for each of them.
+            let heads = parked.waiting().take(COPIES_HIGH);
+            let uncached =
+                heads.filter(|(_, head)| needs.has_demand && copies.get(head.copy).is_none());
+            let successors = uncached
+                .flat_map(|(offset, head)| parked.successors(head.key, offset).take(SUCCESSORS_MAX))
+                .filter_map(|offset| parked.get(offset))
+                .filter(|row| row.reason == Reason::Waiting);
+            let room = kept_bytes.saturating_sub(copies.cached_bytes());
+            // A copy that does not fit would be dropped and read again without end.
+            let fitting = within(successors.map(|row| row.copy), room / 2);
+            missing.extend(fitting.take_while(|copy| copy_memory_bytes(*copy) <= room / 2));
+        }
+        copies.load(&missing, &needs.chunks, read_bytes(capacity, cx), cx);
     }
+}
+
+/// Whether the copy at `log_offset` is that of a waiting message at `offset` whose key is being delivered.
+fn is_open(offset: u64, log_offset: u64, state: &State) -> bool {
+    state.parked.get(offset).is_some_and(|row| {
+        row.reason == Reason::Waiting
+            && row.copy.log_offset == log_offset
+            && !state.is_stopped(row.key, offset)
+    })
 }

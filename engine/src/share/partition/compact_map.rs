@@ -43,6 +43,14 @@ impl<K: Copy + Default + Ord, V: Copy> CompactMap<K, V> {
         chunk.last().map(|(key, _)| *key)
     }
 
+    /// The highest key below `key`.
+    pub fn key_before(&self, key: K) -> Option<K> {
+        self.chunks.range(..key).rev().find_map(|(_, chunk)| {
+            let earlier = &chunk[..chunk.partition_point(|entry| entry.0 < key)];
+            earlier.last().map(|(found, _)| *found)
+        })
+    }
+
     /// The entries at or after `key`.
     pub fn iter_from(&self, key: K) -> impl Iterator<Item = (K, V)> {
         let first = self.chunks.range(..=key).next_back();

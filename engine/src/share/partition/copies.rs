@@ -1,11 +1,10 @@
-//! Reads parked messages and dead letters from the retry log, and buffers them by log offset.
+//! Reads parked messages, chunks and dead letters from the retry log, and buffers them by log offset.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
-use super::entry::Entry;
+use super::entry::{Chunk, CopyRef, Entry};
 use super::journal::read_entries;
-use super::parked::CopyRef;
 use super::reads::Reader;
 use crate::ids::PartitionId;
 use crate::share::message::Message;
@@ -17,9 +16,12 @@ const MERGE_DISTANCE: u64 = 64;
 /// The estimated size of an entry, without the content of a message.
 const ENTRY_BYTES: usize = 96;
 
+/// An upper estimate of the size of the header and the last entries of the batch of a chunk.
+const BATCH_OVERHEAD_BYTES: usize = 512;
+
 const MESSAGE_OVERHEAD_BYTES: usize = 2 * size_of::<Message>();
 
-/// The readers of the source and of the snapshot have lower ids.
+/// The readers of the source have lower ids.
 const FIRST_READER_ID: u8 = 16;
 
 #[derive(Debug)]
@@ -63,6 +65,10 @@ impl Copies {
         self.messages.get(&copy.log_offset)
     }
 
+    pub fn has_chunk(&self, chunk: &Chunk) -> bool {
+        chunk.copies().all(|copy| self.get(copy).is_some())
+    }
+
     /// Like [`Self::get`], unless the content has yet to be read from the source.
     pub fn deliverable(&self, copy: CopyRef) -> Option<&Message> {
         self.get(copy)
@@ -85,45 +91,60 @@ impl Copies {
         Some(message)
     }
 
-    pub fn retain(&mut self, copies: &[CopyRef]) {
-        let kept: BTreeSet<_> = copies.iter().map(|copy| copy.log_offset).collect();
-        self.messages.retain(|offset, _| kept.contains(offset));
+    /// Keeps only the copies that `is_kept` accepts, given their log offsets.
+    pub fn retain(&mut self, mut is_kept: impl FnMut(u64, &Message) -> bool) {
+        self.messages
+            .retain(|log_offset, message| is_kept(*log_offset, message));
         self.bytes = self.messages.values().map(memory_of).sum();
     }
 
-    /// Starts a round of reads for the uncached `copies`, of which the first are the most urgent.
-    pub fn load(&mut self, copies: &[CopyRef], read_bytes: usize, cx: &mut ShareContext) {
-        let missing = copies.iter().filter(|copy| self.get(**copy).is_none());
-        self.requested = missing.map(|copy| (copy.log_offset, copy.bytes)).collect();
-        let mut unassigned = self.requested.clone();
-        let reads_max = cx.settings.copy_reads_max.min(128);
+    /// Starts a round of reads for the uncached `copies` and `chunks`, of which the first are the most urgent.
+    pub fn load(
+        &mut self,
+        copies: &[CopyRef],
+        chunks: &[Chunk],
+        read_bytes: usize,
+        cx: &mut ShareContext,
+    ) {
+        let chunks = Vec::from_iter(chunks.iter().filter(|chunk| !self.has_chunk(chunk)));
+        // A large chunk has a batch of its own, and any other copy can be anywhere in its batch.
+        let (large, small): (Vec<&Chunk>, _) = chunks
+            .iter()
+            .partition(|chunk| chunk.bytes as usize >= cx.settings.append_bytes);
+        let mut single = Vec::from(copies);
+        single.extend(small.iter().flat_map(|chunk| chunk.copies()));
+        single.retain(|copy| self.get(*copy).is_none());
+        let slack_bytes = cx.settings.append_bytes * 3 / 2;
+        let mut unassigned =
+            BTreeMap::from_iter(single.iter().map(|copy| (copy.log_offset, copy.bytes)));
+        self.requested = unassigned.clone();
+        let spans = single.iter().filter_map(|copy| {
+            let bytes = take_span(copy.log_offset, &mut unassigned, read_bytes)?;
+            Some((copy.log_offset, read_bytes.min(bytes + slack_bytes)))
+        });
+        let whole = large.iter().map(|chunk| {
+            (
+                chunk.log_offset,
+                chunk.bytes as usize + BATCH_OVERHEAD_BYTES,
+            )
+        });
         let mut reads = 0;
         let mut total_bytes = 0;
-        for copy in copies {
-            if reads == reads_max || total_bytes >= 2 * read_bytes {
+        for (log_offset, bytes_max) in spans.chain(whole) {
+            if reads == cx.settings.copy_reads_max.min(128) || total_bytes >= 2 * read_bytes {
                 break;
-            }
-            let Some(bytes) = unassigned.remove(&copy.log_offset) else {
-                continue;
-            };
-            let mut last = copy.log_offset;
-            let mut span_bytes = bytes;
-            while span_bytes < read_bytes
-                && let Some((&next, &bytes)) = unassigned.range(last..=last + MERGE_DISTANCE).next()
-            {
-                span_bytes += (next - last) as usize * (bytes + ENTRY_BYTES);
-                unassigned.remove(&next);
-                last = next;
             }
             if reads == self.readers.len() {
                 self.readers
                     .push(Reader::new(self.log, FIRST_READER_ID + reads as u8));
             }
-            let bytes_max = read_bytes.min(span_bytes + cx.settings.append_bytes * 3 / 2);
-            self.readers[reads].read(copy.log_offset, bytes_max, cx);
+            self.readers[reads].read(log_offset, bytes_max, cx);
             reads += 1;
             total_bytes += bytes_max;
         }
+        let in_large = large.iter().flat_map(|chunk| chunk.copies());
+        self.requested
+            .extend(in_large.map(|copy| (copy.log_offset, copy.bytes)));
         self.readers[reads..]
             .iter_mut()
             .for_each(Reader::clear_failure);
@@ -137,11 +158,11 @@ impl Copies {
         let result = read.batches.iter().try_for_each(|batches| {
             read_entries(batches, |offset, bytes| {
                 if self.requested.remove(&offset).is_some()
-                    && let Entry::Parked(.., message) | Entry::DeadLetter(_, message) =
-                        Entry::parse(bytes)?
+                    && let Some(message) = Entry::parse(bytes)?.into_copy()
                 {
                     self.bytes += memory_of(&message);
-                    self.messages.insert(offset, message);
+                    let replaced = self.messages.insert(offset, message);
+                    self.bytes -= replaced.as_ref().map_or(0, memory_of);
                 }
                 Ok(())
             })
@@ -152,6 +173,33 @@ impl Copies {
             reader.back_off(cx);
         }
     }
+}
+
+/// Removes the copy at `log_offset` and its close successors from `unassigned`. Returns the estimated size of their part of the log.
+fn take_span(
+    log_offset: u64,
+    unassigned: &mut BTreeMap<u64, usize>,
+    bytes_max: usize,
+) -> Option<usize> {
+    let mut span_bytes = unassigned.remove(&log_offset)?;
+    let mut last = log_offset;
+    while span_bytes < bytes_max
+        && let Some((&next, &bytes)) = unassigned.range(last..=last + MERGE_DISTANCE).next()
+    {
+        // Most entries between two copies are rows.
+        span_bytes += bytes + (next - last) as usize * ENTRY_BYTES;
+        unassigned.remove(&next);
+        last = next;
+    }
+    Some(span_bytes)
+}
+
+pub(super) fn copy_memory_bytes(copy: CopyRef) -> usize {
+    copy.bytes + MESSAGE_OVERHEAD_BYTES
+}
+
+pub(super) fn chunk_memory_bytes(chunk: Chunk) -> usize {
+    chunk.bytes as usize + usize::from(chunk.count) * MESSAGE_OVERHEAD_BYTES
 }
 
 fn memory_of(message: &Message) -> usize {
@@ -166,7 +214,7 @@ pub(super) fn within(
     let mut bytes = 0;
     copies.take_while(move |copy| {
         let is_first = bytes == 0;
-        bytes += copy.bytes + MESSAGE_OVERHEAD_BYTES;
+        bytes += copy_memory_bytes(*copy);
         is_first || bytes <= bytes_max
     })
 }

@@ -3,7 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use core::ops::Range;
 
-use super::parked::CopyRef;
+use super::entry::CopyRef;
 
 const RATE_WINDOW_S: u64 = 60;
 const ENTRY_BYTES: usize = 72;
@@ -33,6 +33,12 @@ impl DeadLetters {
 
     pub fn get(&self, sequence: u64) -> Option<CopyRef> {
         self.pending.get(&sequence).map(|(_, copy)| *copy)
+    }
+
+    /// The sequence number, the source offset and the copy of the first dead letter at or after `sequence`.
+    pub fn next(&self, sequence: u64) -> Option<(u64, u64, CopyRef)> {
+        let (sequence, (offset, copy)) = self.pending.range(sequence..).next()?;
+        Some((*sequence, *offset, *copy))
     }
 
     /// The pending dead letters at or after `sequence`.

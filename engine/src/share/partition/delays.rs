@@ -1,21 +1,19 @@
 //! Delayed messages, and the messages that wait behind them.
 //!
 //! The tables do not contain the keys of messages. A delayed message therefore gets a [`PausedKey`] without attempts once a
-//! successor waits for it, which passes to the next parked message of the key.
+//! successor waits for it.
 
-use alloc::string::String;
-
-use minicbor::bytes::ByteVec;
+use alloc::vec;
 
 use super::entry::{Entry, KeyHash, Reason};
 use super::failures::listed_key;
 use super::source_batch::SourceBatch;
+use super::spill::has_large_payload;
 use super::state::State;
-use crate::ids::Offset;
-use crate::limits::DELAY_MS_MAX;
+use crate::limits::{COPY_BYTES_MAX, DELAY_MS_MAX};
 use crate::mutations::{Rule, holds};
 use crate::share::message::Message;
-use crate::share::{ErrorClass, PausedKey, ShareContext};
+use crate::share::{PausedKey, ShareContext};
 
 /// A message that is not due yet.
 pub(super) struct Delayed {
@@ -30,9 +28,7 @@ impl Delayed {
             return None;
         }
         let message = batch.messages(offset).next()?;
-        let now_ms = cx.now.wall.0;
-        let due_ms = message.deliver_at_ms().filter(|due_ms| *due_ms > now_ms)?;
-        let due_ms = due_ms.min(now_ms.saturating_add(DELAY_MS_MAX));
+        let due_ms = due_ms(&message, cx)?;
         Some(Self { message, due_ms })
     }
 
@@ -40,20 +36,39 @@ impl Delayed {
         self.message.bytes()
     }
 
-    /// Copies the message into the retry log.
-    pub fn park(self, key: KeyHash, state: &mut State) {
+    /// Copies the message into the retry log. Returns `false` if there is no space for it.
+    pub fn store(self, key: KeyHash, state: &mut State, cx: &ShareContext) -> bool {
         let Self { message, due_ms } = self;
-        state.write(Entry::Parked(key, Reason::Delayed, due_ms, message));
+        let bytes = message.bytes();
+        if bytes > COPY_BYTES_MAX || cx.is_congested || !state.admits_copy(bytes, cx) {
+            return false;
+        }
+        let waits_for_key =
+            state.is_stopped(key, message.offset.0) || state.lanes.get(key).is_some();
+        let needs_row = message.value.is_none() || has_large_payload(&message);
+        if waits_for_key && !needs_row && is_short_of_room(state, cx) && state.admits_chunks(cx) {
+            state.write_chunk(key, vec![message]);
+        } else {
+            state.write(Entry::Parked(key, Reason::Delayed, due_ms, message));
+        }
+        true
     }
 }
 
-/// Whether messages that wait for their key must stay in its backlog, even if they are delayed. Their copies could otherwise
-/// fill the state, so that one key would stop all others.
-pub(super) fn is_short_of_room(state: &State, cx: &ShareContext) -> bool {
+/// The delivery time of a message, if that is in the future.
+pub(super) fn due_ms(message: &Message, cx: &ShareContext) -> Option<u64> {
+    let now_ms = cx.now.wall.0;
+    let due_ms = message.deliver_at_ms().filter(|due_ms| *due_ms > now_ms)?;
+    Some(due_ms.min(now_ms.saturating_add(DELAY_MS_MAX)))
+}
+
+/// Whether delayed messages that wait for their key go into its lane. Their rows could otherwise fill the state, so that one
+/// key would stop all others.
+fn is_short_of_room(state: &State, cx: &ShareContext) -> bool {
     let is_short = cx.is_over_quota
         || state.parked.len() > cx.settings.parked_max / 4
         || state.message_memory_bytes() > cx.memory_bytes_max / 4;
-    is_short && holds(Rule::DelaysBacklogged)
+    is_short && holds(Rule::DelaysInLane)
 }
 
 /// Whether the message at `offset` is delayed, and its key waits for nothing else.
@@ -65,7 +80,7 @@ pub(super) fn is_delayed_head(offset: u64, state: &State, now_ms: u64) -> bool {
     })
 }
 
-/// Lists the parked message, if any, for which the message of `key` at `offset` waits.
+/// Lists the delayed message, if any, that the message of `key` at `offset` follows.
 pub(super) fn list_blocker(
     offset: u64,
     hash: KeyHash,
@@ -74,47 +89,29 @@ pub(super) fn list_blocker(
     cx: &ShareContext,
 ) {
     if hash.is_ordered()
-        && let Some(first) = state.parked.first_of(hash)
-        && first < offset
-        && !state.parked.has_failure(first)
+        && let Some(previous) = state.parked.last_before(hash, offset)
+        && !state.parked.has_failure(previous)
+        && let Some(parked) = state.parked.get(previous)
+        && parked.reason == Reason::Delayed
     {
-        list(first, hash, key.map(listed_key), state, cx);
+        list(previous, hash, key, state, cx);
     }
 }
 
-/// Removes a finished message, and lists the next parked message of its key if that has successors.
-pub(super) fn unpark(offset: u64, hash: KeyHash, state: &mut State, cx: &ShareContext) {
-    let listed = state.parked.failure(offset);
-    state.write(Entry::Unparked(offset));
-    if let Some(listed) = listed
-        && let Some(next) = state.parked.first_of(hash)
-        && !state.parked.has_failure(next)
-    {
-        let has_later_backlog = state
-            .backlogs
-            .get(hash)
-            .is_some_and(|backlog| backlog.last > next);
-        if has_later_backlog || state.parked.successors(hash, next).next().is_some() {
-            list(next, hash, listed.key, state, cx);
-        }
-    }
-}
-
-fn list(offset: u64, hash: KeyHash, key: Option<ByteVec>, state: &mut State, cx: &ShareContext) {
-    state.write(Entry::LastFailure(PausedKey {
-        // Under `corelog.order=partition`, `key` belongs to another message.
-        key: if hash == KeyHash::PARTITION {
-            None
-        } else {
-            key
-        },
-        offset: Offset(offset),
-        since_ms: cx.now.wall.0,
-        attempts: 0,
-        error_class: ErrorClass::Transient,
-        error: String::new(),
-        waiting: 0,
-        retry_at_ms: None,
-        waits_for: None,
-    }));
+/// Lists the delayed message at `offset`.
+pub(super) fn list(
+    offset: u64,
+    hash: KeyHash,
+    key: Option<&[u8]>,
+    state: &mut State,
+    cx: &ShareContext,
+) {
+    // Under `corelog.order=partition`, `key` may belong to another message.
+    let key = if hash == KeyHash::PARTITION {
+        None
+    } else {
+        key
+    };
+    let listed = PausedKey::new(key.map(listed_key), offset, cx.now.wall.0);
+    state.write(Entry::LastFailure(listed));
 }

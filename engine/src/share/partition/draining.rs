@@ -16,7 +16,6 @@
 //! 3. Held keys are durable. Findings are not, so a new leader admits no ordered message before its first round.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::String;
 use alloc::vec::Vec;
 use core::iter::successors;
 
@@ -30,9 +29,8 @@ use super::state::State;
 use crate::ids::{Offset, PartitionId, PartitionIndex};
 use crate::mutations::{Rule, holds};
 use crate::share::{
-    CallResponse, CallResult, CallToken, Contract, ErrorClass, KeyQuery, PausedKey, ShareAction,
-    ShareCall, ShareContext, ShareEffect, ShareResponse, SourcePosition, SubscriptionKind,
-    UnfinishedKeys,
+    CallResponse, CallResult, CallToken, Contract, KeyQuery, PausedKey, ShareAction, ShareCall,
+    ShareContext, ShareEffect, ShareResponse, SourcePosition, SubscriptionKind, UnfinishedKeys,
 };
 use crate::time::Monotonic;
 
@@ -399,15 +397,8 @@ fn held_key(
     cx: &ShareContext,
 ) -> PausedKey {
     PausedKey {
-        key,
-        offset: Offset(offset),
-        since_ms: cx.now.wall.0,
-        attempts: 0,
-        error_class: ErrorClass::Transient,
-        error: String::new(),
-        waiting: 0,
-        retry_at_ms: None,
         waits_for: Some(waits_for),
+        ..PausedKey::new(key, offset, cx.now.wall.0)
     }
 }
 
@@ -501,7 +492,7 @@ pub(super) fn is_known(added: PartitionIndex, cx: &ShareContext) -> bool {
     source.is_some_and(|topic| topic.partition(added).is_some())
 }
 
-/// Answers the query of an added partition. Returns `None` while messages below the cutover offset are unread, because
+/// Answers the query of an added partition. Returns `None` while messages below the cutover offset are unread or lost, because
 /// they may have any key.
 pub(super) fn find_unfinished(
     query: &KeyQuery,
@@ -511,11 +502,12 @@ pub(super) fn find_unfinished(
     let State {
         window,
         parked,
-        backlogs,
+        lanes,
         ..
     } = state;
     let below = query.below.0;
-    if state.progress.frontier < below || !is_known(query.added, cx) {
+    if state.progress.frontier < below || state.progress.gap.is_some() || !is_known(query.added, cx)
+    {
         return None;
     }
     let in_window = successors(window.next(0), |(first, _)| window.next(first + 1))
@@ -524,7 +516,7 @@ pub(super) fn find_unfinished(
     let in_parked = successors(parked.next(0), |(offset, _)| parked.next(offset + 1))
         .take_while(|(offset, _)| *offset < below)
         .map(|(_, message)| message.key);
-    let rows = in_window.chain(in_parked).chain(backlogs.keys_below(below));
+    let rows = in_window.chain(in_parked).chain(lanes.keys_below(below));
     let listed_max = query.listed_max.min(cx.settings.handover_keys_max);
     let mut candidates = Vec::from_iter(rows.take(listed_max + 1));
     let is_complete = candidates.len() <= listed_max;

@@ -12,6 +12,7 @@ use core::num::NonZeroU16;
 use minicbor::{Decode, Encode};
 
 use crate::encoding;
+use crate::limits::BATCH_BYTES_MAX;
 use crate::share::message::Message;
 use crate::share::{ErrorClass, Failure, LeaseId, PausedKey, SessionId, ShareTotals, WorkerId};
 use crate::share::{OutboxEntry, OutboxState};
@@ -22,6 +23,9 @@ const FORMAT_VERSION: u8 = 1;
 
 /// Offsets and counters are at most this large, so that sums of two cannot overflow.
 const NUMBER_MAX: u64 = i64::MAX as u64;
+
+/// A lower bound of [`Message::bytes`], which bounds the number of messages in a chunk.
+const MESSAGE_BYTES_MIN: u32 = 64;
 
 /// Identifies messages that are delivered in order. For a message key, it is a SipHash with the
 /// subscription's secret. Two keys that collide are ordered as one, which is safe.
@@ -67,8 +71,9 @@ pub(super) enum Entry {
     /// Describes the failed message at the head of a key, or a delayed message that has successors.
     #[n(6)]
     LastFailure(#[n(0)] PausedKey),
+    /// Adds or removes the chunk of a key's lane that starts at this offset.
     #[n(7)]
-    Backlog(#[n(0)] KeyHash, #[n(1)] Option<Backlog>),
+    Chunk(#[n(0)] KeyHash, #[n(1)] u64, #[n(2)] Option<Chunk>),
     /// A settlement, by sequence number.
     #[n(8)]
     Settled(#[n(0)] u64, #[n(1)] SettledRange),
@@ -88,7 +93,7 @@ pub(super) enum Entry {
     Outbox(#[n(0)] OutboxEntry),
     #[n(14)]
     Redrive(#[n(0)] RedriveEntry),
-    /// Clears the window, the parked messages, the backlogs, the held keys and the settlements. Keeps the tombstones from
+    /// Clears the window, the parked messages, the lanes, the held keys and the settlements. Keeps the tombstones from
     /// the frontier of the preceding `Progress`.
     #[n(15)]
     Reset,
@@ -101,6 +106,15 @@ pub(super) enum Entry {
     /// Adds or removes a key that waits for an earlier partition.
     #[n(18)]
     Held(#[n(0)] KeyHash, #[n(1)] Option<PausedKey>),
+    /// The copy of a message in the chunk that follows.
+    #[n(19)]
+    InChunk(#[n(0)] Message),
+    /// A parked message whose copy, if it has one, is an earlier entry.
+    #[n(20)]
+    ParkedRow(#[n(0)] u64, #[n(1)] ParkedMessage),
+    /// The same for a dead letter: its sequence number, its offset and its copy.
+    #[n(21)]
+    DeadLetterRow(#[n(0)] u64, #[n(1)] u64, #[n(2)] CopyRef),
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -118,6 +132,39 @@ pub(super) struct Progress {
     /// Set in an added partition whose messages were all checked against the unfinished keys of its sources.
     #[n(4)]
     pub checks_keys: bool,
+    /// The log offset at which the latest complete snapshot starts, and with it a replay.
+    #[n(5)]
+    pub snapshot_start: u64,
+    /// The size of all batches so far.
+    #[n(6)]
+    pub log_bytes: u64,
+    /// The part of `log_bytes` that was obsolete at the latest snapshot that left no old copies behind.
+    #[n(7)]
+    pub freed_bytes: u64,
+    /// DeleteRecords has deleted the messages below this offset.
+    #[n(8)]
+    pub purged_below: u64,
+    /// Whether the tables may still have such messages.
+    #[n(9)]
+    pub is_purging: bool,
+    /// The lost messages for which the partition waits.
+    #[n(10)]
+    pub gap: Option<Gap>,
+}
+
+/// Lost messages of an ordered partition, whose keys are unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Gap {
+    /// The offset of the one that was noticed first.
+    #[n(0)]
+    pub first: u64,
+    /// The offset after the newest.
+    #[n(1)]
+    pub end: u64,
+    #[n(2)]
+    pub count: u64,
+    #[n(3)]
+    pub since_ms: u64,
 }
 
 /// Consecutive messages in the same state. An ordered or parked message is a run of its own.
@@ -137,6 +184,9 @@ pub(super) struct Run {
     pub is_parked: bool,
     #[n(5)]
     pub phase: Phase,
+    /// Whether that copy is parked as [`Reason::Delayed`].
+    #[n(6)]
+    pub is_delayed: bool,
 }
 
 impl Run {
@@ -193,6 +243,9 @@ pub(super) struct Lease {
     /// The [`crate::share::History::response_limit`] of the messages if the lease expires.
     #[n(8)]
     pub response_limit: Option<NonZeroU16>,
+    /// Whether it was granted during an outage, so that a reported failure does not use an attempt.
+    #[n(9)]
+    pub is_probe: bool,
     /// Each leader has its own clock.
     #[cbor(skip)]
     pub deadline: Monotonic,
@@ -213,6 +266,11 @@ impl FailedDelivery {
     pub fn is_shared_expiry(&self) -> bool {
         self.failure.class == ErrorClass::LeaseExpired && self.lease.is_shared
     }
+
+    /// Whether an outage has probably caused the failure.
+    pub fn is_excused(&self) -> bool {
+        self.failure.class == ErrorClass::Transient && self.lease.is_probe
+    }
 }
 
 /// Why a message is parked.
@@ -228,28 +286,84 @@ pub(super) enum Reason {
     /// It was dead-lettered, and has no copy.
     #[n(3)]
     Paused,
+    /// It has not failed, and waits only for its turn.
+    #[n(4)]
+    Waiting,
+    /// The source deleted it, and possibly its successors, before they had a copy.
+    #[n(5)]
+    Lost,
 }
 
-/// The messages of one key in `cursor..=last` that are not parked. They exist only in the source.
-#[derive(Clone, Copy, Debug, Encode, Decode)]
-pub(super) struct Backlog {
+impl Reason {
+    pub fn has_copy(self) -> bool {
+        !matches!(self, Self::Paused | Self::Lost)
+    }
+}
+
+/// The location of a message's content.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct CopyRef {
+    /// The offset in the retry log.
     #[n(0)]
-    pub cursor: u64,
+    pub log_offset: u64,
     #[n(1)]
-    pub last: u64,
+    pub bytes: usize,
+}
+
+impl CopyRef {
+    pub fn new(log_offset: u64, message: &Message) -> Self {
+        Self {
+            log_offset,
+            bytes: message.bytes(),
+        }
+    }
+
+    fn is_valid(self) -> bool {
+        self.log_offset < NUMBER_MAX && self.bytes <= BATCH_BYTES_MAX
+    }
+}
+
+#[derive(Clone, Copy, Debug, Encode, Decode)]
+pub(super) struct ParkedMessage {
+    #[n(0)]
+    pub key: KeyHash,
+    #[n(1)]
+    pub reason: Reason,
     #[n(2)]
-    pub count: u64,
+    pub due_ms: u64,
     #[n(3)]
-    pub bytes: u64,
-    /// The timestamp of the message at or shortly before the cursor.
+    pub timestamp_ms: u64,
+    /// Unused unless the reason [has a copy](Reason::has_copy).
+    #[n(4)]
+    pub copy: CopyRef,
+}
+
+/// Messages of one key, whose copies are consecutive entries of one batch. Their offsets ascend.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub(super) struct Chunk {
+    /// The log offset of the first copy.
+    #[n(0)]
+    pub log_offset: u64,
+    #[n(1)]
+    pub count: u16,
+    /// The sum of [`Message::bytes`].
+    #[n(2)]
+    pub bytes: u32,
+    /// The offset of the last message.
+    #[n(3)]
+    pub last: u64,
+    /// The timestamp of the first message.
     #[n(4)]
     pub timestamp_ms: u64,
-    /// Set if the source has deleted a part of the range. Missing messages then count as lost, also in a compacted source.
-    #[n(5)]
-    pub is_truncated: bool,
-    /// The offset of a message that was the oldest of the backlog. It is obsolete once the cursor has passed it.
-    #[n(6)]
-    pub first: Option<u64>,
+}
+
+impl Chunk {
+    /// The copies, each with the average size.
+    pub fn copies(self) -> impl Iterator<Item = CopyRef> {
+        let bytes = (self.bytes / u32::from(self.count)) as usize;
+        let log_offsets = (self.log_offset..).take(self.count.into());
+        log_offsets.map(move |log_offset| CopyRef { log_offset, bytes })
+    }
 }
 
 #[derive(Clone, Copy, Debug, Encode, Decode)]
@@ -277,9 +391,22 @@ pub(super) enum SettlementKind {
     Reject,
     #[n(3)]
     Return,
+    /// The broker took the message back, because an earlier message of its key was not acknowledged.
+    #[n(4)]
+    Recall,
 }
 
 impl Entry {
+    /// The message, if this entry is a copy.
+    pub fn into_copy(self) -> Option<Message> {
+        match self {
+            Self::Parked(.., message) | Self::DeadLetter(_, message) | Self::InChunk(message) => {
+                Some(message)
+            }
+            _ => None,
+        }
+    }
+
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = encoding::encode(self, 1);
         bytes[0] = FORMAT_VERSION;
@@ -308,9 +435,11 @@ impl Entry {
                 last_lease,
                 last_settlement,
                 totals,
+                purged_below,
                 ..
             }) => in_range(&[
                 *frontier,
+                *purged_below,
                 *last_lease,
                 *last_settlement,
                 totals.delivered,
@@ -327,12 +456,17 @@ impl Entry {
                     && (run.count == 1 || (run.count > 1 && !is_single))
             }
             Self::Parked(_, reason, _, message) => {
-                *reason != Reason::Paused && message.offset.0 < NUMBER_MAX
+                reason.has_copy() && message.offset.0 < NUMBER_MAX
             }
-            Self::Backlog(key, Some(backlog)) => {
+            Self::InChunk(message) => message.offset.0 < NUMBER_MAX,
+            Self::ParkedRow(offset, row) => *offset < NUMBER_MAX && row.copy.is_valid(),
+            Self::DeadLetterRow(sequence, _, copy) => in_range(&[*sequence]) && copy.is_valid(),
+            Self::Chunk(key, first, Some(chunk)) => {
                 key.is_ordered()
-                    && backlog.cursor <= backlog.last
-                    && in_range(&[backlog.last, backlog.count, backlog.bytes])
+                    && chunk.count > 0
+                    && chunk.bytes / u32::from(chunk.count) >= MESSAGE_BYTES_MIN
+                    && *first <= chunk.last
+                    && in_range(&[chunk.last.saturating_add(1), chunk.log_offset])
             }
             Self::Held(key, Some(held)) => key.is_ordered() && held.waits_for.is_some(),
             Self::Settled(sequence, range) => in_range(&[*sequence, range.first]),

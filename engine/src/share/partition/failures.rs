@@ -2,7 +2,7 @@
 //!
 //! Invariant 1: a failed message leaves the window in the same append that stores its copy.
 
-use core::num::NonZeroU8;
+use core::num::{NonZeroU8, NonZeroU32};
 
 use corelog_batch::{BatchBuilder, BatchOptions, HeaderRef, headers};
 use minicbor::bytes::ByteVec;
@@ -10,9 +10,7 @@ use minicbor::bytes::ByteVec;
 use super::Budget;
 use super::admission::keyed_hash;
 use super::copies::Copies;
-use super::delays::unpark;
 use super::entry::{Entry, FailedDelivery, KeyHash, Reason};
-use super::rescan::Rescan;
 use super::settlement::prefix;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
@@ -28,7 +26,7 @@ use crate::share::{
 };
 
 /// The number of expiries after which a suspect of the largest response is isolated.
-const ISOLATION_EXPIRIES_MAX: u8 = 7;
+const ISOLATION_EXPIRIES_MAX: u8 = 8;
 
 /// Copies failed messages into the retry log. The message at the offset `undecided` is left out.
 ///
@@ -38,7 +36,6 @@ pub(super) fn park_failed(
     state: &mut State,
     source: &SourceCache,
     copies: &mut Copies,
-    rescan: &mut Rescan,
     undecided: Option<u64>,
     budget: &mut Budget,
     cx: &mut ShareContext,
@@ -67,7 +64,6 @@ pub(super) fn park_failed(
             };
             budget.spend_row(message.bytes() + delivery.failure.error.len());
             park(message, key, &delivery, state, cx);
-            rescan.evict(key, state);
             state.write(Entry::RunRemoved(offset, 1));
             state.end_transition(cx);
             has_progress = true;
@@ -128,6 +124,10 @@ fn park(
         let earlier = history.shared_expiries.map_or(0, NonZeroU8::get);
         history.shared_expiries = NonZeroU8::new(earlier.saturating_add(1));
     }
+    if delivery.is_excused() {
+        let earlier = history.excused_attempts.map_or(0, NonZeroU32::get);
+        history.excused_attempts = NonZeroU32::new(earlier.saturating_add(1));
+    }
     let retry_at_ms = retry_time(&message, delivery, cx);
     if key.is_ordered() {
         let earlier = state.parked.failure(offset);
@@ -144,6 +144,7 @@ fn park(
             waiting: 0,
             retry_at_ms: None,
             waits_for: None,
+            lost: 0,
         }));
     }
     if let Some(due_ms) = retry_at_ms {
@@ -164,7 +165,7 @@ fn park(
             message.timestamp_ms.max(0) as u64,
         ));
     } else {
-        unpark(offset, key, state, cx);
+        state.write(Entry::Unparked(offset));
     }
     dead_letter(message, state, cx);
 }
@@ -193,6 +194,7 @@ fn retry_time(message: &Message, delivery: &FailedDelivery, cx: &ShareContext) -
         ErrorClass::LeaseExpired if delivery.lease.is_shared => true,
         // The message crashes workers by itself, so it has probably caused its earlier expiries too.
         ErrorClass::LeaseExpired => is_within_limits(history.attempts_used()),
+        ErrorClass::Transient if delivery.is_excused() => true,
         ErrorClass::Transient => is_within_limits(history.own_failures()),
     };
     is_retried.then_some(due_ms)

@@ -1,6 +1,6 @@
 //! The keys of an added partition that wait for their earlier messages in another partition ([`super::draining`]).
 //!
-//! Like a parked message, a held key blocks its messages from one offset on. They wait in its backlog.
+//! Like a parked message, a held key blocks its messages from one offset on. They wait in its lane.
 //!
 //! Invariants:
 //! 1. `by_offset` and `memory_bytes` agree with `keys`.

@@ -29,8 +29,7 @@ impl SharePartition {
         let mut copy = None;
         let result = read_entries(batches, |offset, bytes| {
             if offset == log_offset.get()
-                && let Entry::Parked(.., message) | Entry::DeadLetter(_, message) =
-                    Entry::parse(bytes)?
+                && let Some(message) = Entry::parse(bytes)?.into_copy()
             {
                 copy = Some(message);
             }
@@ -56,9 +55,9 @@ impl SharePartition {
         let inspect = |message: &InspectedMessage| {
             let offset = message.offset.0;
             let key = order_of(|| message.key, cx);
-            let backlog = state.backlogs.get(key);
-            let is_in_backlog =
-                backlog.is_some_and(|backlog| (backlog.cursor..=backlog.last).contains(&offset));
+            let lane = state.lanes.get(key);
+            let is_in_lane = lane.is_some_and(|lane| (lane.first..=lane.last).contains(&offset))
+                && offset >= state.progress.purged_below;
             let own = offset..offset.saturating_add(1);
             let in_outbox = state.dead_letters.copies_of(own.clone()).next_back();
             let stage = if let Some(stage) = tracked_stage(offset, state, cx) {
@@ -67,10 +66,12 @@ impl SharePartition {
                 Stage::InOutbox
             } else if settlements.get(&offset) == Some(&SettlementKind::Ack) {
                 Stage::Acknowledged
-            } else if offset >= state.progress.frontier || is_in_backlog {
+            } else if offset >= state.progress.frontier {
                 Stage::Undelivered
             } else if state.expired.overlaps(&own) {
                 Stage::Expired
+            } else if is_in_lane {
+                Stage::Delayed(0)
             } else {
                 Stage::Passed
             };
@@ -84,10 +85,8 @@ impl SharePartition {
                 stall: self.stall,
                 has_dead_letters: totals.dead_lettered > 0,
                 has_skips: totals.skipped > 0,
-                // The losses of a backlog are counted only when it ends, and compacted offsets may not be counted at all.
-                may_have_losses: totals.expired > 0
-                    || state.backlogs.len() > 0
-                    || cx.is_source_compacted(),
+                // Compacted offsets may not be counted at all.
+                may_have_losses: totals.expired > 0 || cx.is_source_compacted(),
                 published_dead_letters: totals
                     .dead_lettered
                     .saturating_sub(state.dead_letters.len() as u64),
@@ -116,7 +115,7 @@ impl SharePartition {
             Stage::Undelivered => return None,
             Stage::Delayed(due_ms) if due_ms <= cx.now.wall.0 => return None,
             Stage::Delayed(_) => state.parked.has_failure(oldest),
-            Stage::Retrying(_) | Stage::Paused => true,
+            Stage::Retrying(_) | Stage::Paused | Stage::Expired => true,
             _ => false,
         };
         Some(Blocker {
@@ -152,16 +151,20 @@ fn tracked_stage(offset: u64, state: &State, cx: &ShareContext) -> Option<Stage>
     }
     let parked = state.parked.get(offset)?;
     Some(match parked.reason {
-        Reason::Delayed => Stage::Delayed(parked.due_ms),
+        Reason::Delayed | Reason::Waiting => Stage::Delayed(parked.due_ms),
         Reason::Retry => Stage::Retrying(parked.due_ms),
         Reason::Redriven => Stage::Redriven,
         Reason::Paused => Stage::Paused,
+        Reason::Lost => Stage::Expired,
     })
 }
 
 fn parked_copy(offset: u64, state: &State) -> Option<Offset> {
     let parked = state.parked.get(offset)?;
-    (parked.reason != Reason::Paused).then_some(Offset(parked.copy.log_offset))
+    parked
+        .reason
+        .has_copy()
+        .then_some(Offset(parked.copy.log_offset))
 }
 
 /// The time of the failure is zero if it is unknown.
@@ -205,9 +208,19 @@ pub(super) fn find_copies(query: FindCopies, state: &State, cx: &ShareContext) -
     let mut offsets = offsets.take_while(is_selected);
     let examined = offsets.by_ref().take(EXAMINED_MAX);
     let copies = examined.filter_map(|offset| parked_copy(offset, state));
-    let copies = Vec::from_iter(copies.chain(in_outbox).take(INSPECTED_MAX));
+    let chunks = state.lanes.chunks_from((key.unwrap_or_default(), 0));
+    let mut chunks = chunks.take_while(|((found, _), _)| key.is_none_or(|key| key == *found));
+    let in_lanes = chunks
+        .by_ref()
+        .take(EXAMINED_MAX)
+        .filter(|((_, first), _)| is_selected(first))
+        .flat_map(|(_, chunk)| chunk.copies())
+        .map(|copy| Offset(copy.log_offset));
+    let copies = Vec::from_iter(copies.chain(in_outbox).chain(in_lanes).take(INSPECTED_MAX));
     FoundCopies {
-        is_complete: copies.len() < INSPECTED_MAX && offsets.next().is_none(),
+        is_complete: copies.len() < INSPECTED_MAX
+            && offsets.next().is_none()
+            && chunks.next().is_none(),
         copies,
         paused: first
             .filter(|first| {

@@ -1,20 +1,22 @@
 //! The delivery state of one partition of a subscription.
 //!
 //! `state` has the durable tables, and `entry` their log format. A source message enters the `window`
-//! through `admission`, or through `rescan` if its key has a backlog. `selection` leases it, and
-//! `settlement` ends the lease. `failures` copies a failed message into the retry log, as a `parked`
-//! message or a dead letter. The tables contain no message content: `buffers` reads it on demand.
+//! through `admission`. `selection` leases it, and `settlement` ends the lease. `failures` copies a failed
+//! message into the retry log, as a `parked` message or a dead letter. A message that waits long for its key
+//! moves to one of the `lanes`. The tables contain no message content: `buffers` reads it on demand.
 
 mod compact_map;
+mod turns;
 mod entry;
 mod journal;
 mod window;
 mod parked;
-mod backlogs;
+mod lanes;
 mod held_keys;
 mod recent;
 mod losses;
 mod dead_letters;
+mod outage;
 mod state;
 mod snapshot;
 mod reads;
@@ -26,7 +28,10 @@ mod oversized;
 mod buffers;
 mod admission;
 mod delays;
-mod rescan;
+mod spill;
+mod opening;
+mod rewrite;
+mod purge;
 mod retention;
 mod source_watch;
 mod selection;
@@ -49,21 +54,23 @@ use bytes::Bytes;
 
 use self::buffers::{Buffers, Needs};
 use self::draining::Draining;
-use self::entry::{Entry, KeyHash};
+use self::entry::{CopyRef, Entry, KeyHash, Reason};
 use self::isolation::{Isolation, Standing};
 use self::losses::Losses;
-use self::parked::CopyRef;
+use self::opening::Opening;
+use self::outage::Pace;
 use self::reads::Reader;
-use self::rescan::Rescan;
 use self::reservation_round::Tokens;
+use self::rewrite::Rewrite;
 use self::selection::{Limits, Offer, Selection};
-use self::snapshot::SnapshotWriter;
+use self::snapshot::Snapshot;
 use self::source_watch::SourceWatch;
+use self::spill::Spill;
 use self::state::State;
 use super::{
-    Availability, CallToken, Content, LeaseRequest, Leased, OUTBOX_BATCH_BYTES, Outbox, Recipient,
-    Redrives, ShareAction, ShareContext, ShareResponse, ShareSettings, ShareStatus, Stall,
-    Subscription, SubscriptionKind, WorkerId,
+    Availability, CallToken, Content, Contract, LeaseRequest, Leased, OUTBOX_BATCH_BYTES, Outbox,
+    Recipient, Redrives, ShareAction, ShareContext, ShareResponse, ShareSettings, ShareStatus,
+    Stall, Subscription, SubscriptionKind, WorkerId,
 };
 use crate::ids::{Offset, PartitionId};
 use crate::invariants::Checker;
@@ -72,6 +79,12 @@ use crate::rejection::Rejection;
 use crate::share::CallResult;
 use crate::state_log::{Part, Progress, Replayed, StateSize};
 use crate::time::Monotonic;
+
+/// Lanes count as being delivered for this long after a chunk was opened, in milliseconds.
+const DRAINING_MS: u64 = 10_000;
+
+/// During an outage, this many times as many messages are kept ready, so that probes reach past a run of bad ones.
+const OUTAGE_READ_AHEAD_FACTOR: u64 = 16;
 
 /// The work that an activity may still do in this call, in bytes processed.
 struct Budget(usize);
@@ -106,13 +119,16 @@ pub struct SharePartition {
     source: PartitionId,
     state: State,
     buffers: Buffers,
-    rescan: Rescan,
+    spill: Spill,
+    opening: Opening,
+    rewrite: Rewrite,
     watch: SourceWatch,
     /// The latest messages that failed and could be neither retried nor dead-lettered.
     losses: Losses,
     /// Whether the last poll could copy failed messages into the retry log.
     may_copy: bool,
-    snapshot: SnapshotWriter,
+    /// The snapshot in progress.
+    snapshot: Option<Snapshot>,
     outbox: Outbox,
     redrives: Redrives,
     draining: Draining,
@@ -123,8 +139,12 @@ pub struct SharePartition {
     demand_until: Monotonic,
     /// The message limit of the latest lease request.
     lease_messages: u32,
-    /// The rescan and the frontier alternate, so that neither takes all free capacity.
-    is_rescan_next: bool,
+    /// The longest run that it allowed.
+    run_max: u32,
+    /// Whether the latest fetch found much less than it asked for.
+    is_starved: bool,
+    /// Before this time, only a fetch makes the partition read the source.
+    looks_ahead_from: Monotonic,
     stall: Option<Stall>,
     next_wake: Option<Monotonic>,
 }
@@ -157,11 +177,13 @@ impl SharePartition {
             source,
             state: State::new(start.map_or(0, |start| start.0), settings),
             buffers: Buffers::new(source, log),
-            rescan: Rescan::default(),
+            spill: Spill::default(),
+            opening: Opening::default(),
+            rewrite: Rewrite::default(),
             watch: SourceWatch::new(source, now),
             losses: Losses::default(),
             may_copy: true,
-            snapshot: SnapshotWriter::new(Reader::new(log, 0)),
+            snapshot: None,
             outbox: Outbox::new(log),
             redrives: Redrives::new(log),
             draining: Draining::new(log),
@@ -169,7 +191,9 @@ impl SharePartition {
             outbox_batch: Vec::new(),
             demand_until: Monotonic(0),
             lease_messages: 0,
-            is_rescan_next: false,
+            run_max: 1,
+            is_starved: false,
+            looks_ahead_from: now,
             stall: None,
             next_wake: None,
         }
@@ -185,22 +209,45 @@ impl SharePartition {
             ..Replayed::default()
         };
         journal::read_entries(batch, |offset, bytes| {
-            match Entry::parse(bytes)
-                .map_err(|error| format!("invalid entry at offset {offset}: {error}"))?
-            {
-                Entry::Outbox(entry) => _ = self.outbox.apply(&entry),
-                Entry::Redrive(entry) => self.redrives.apply(&entry),
+            let entry = Entry::parse(bytes)
+                .map_err(|error| format!("invalid entry at offset {offset}: {error}"))?;
+            match &entry {
+                Entry::Outbox(entry) => _ = self.outbox.apply(entry),
+                Entry::Redrive(entry) => self.redrives.apply(entry),
                 Entry::SnapshotStart(outbox, redrives) => {
-                    self.outbox.restore(outbox);
-                    self.redrives.restore(redrives);
+                    self.outbox.restore(outbox.clone());
+                    self.redrives.restore(redrives.clone());
                     replayed.begins_snapshot = true;
                 }
                 Entry::SnapshotEnd => replayed.ends_snapshot = true,
-                entry => self.state.apply(offset, entry),
+                _ => {}
             }
+            self.state.apply(offset, entry);
             Ok(())
         })?;
         Ok(replayed)
+    }
+
+    /// The offset from which a retry log that ends with `batch` must be replayed.
+    ///
+    /// # Errors
+    /// The reason, if the batch is invalid.
+    pub fn replay_start(batch: &Bytes) -> Result<Offset, String> {
+        let mut start = Offset::ZERO;
+        journal::read_entries(batch, |offset, bytes| {
+            let entry = Entry::parse(bytes)
+                .map_err(|error| format!("invalid entry at offset {offset}: {error}"))?;
+            if let Entry::Progress(progress) = entry {
+                start = Offset(progress.snapshot_start.min(offset));
+            }
+            Ok(())
+        })?;
+        Ok(start)
+    }
+
+    /// The lowest offset of the retry log that the latest complete snapshot needs.
+    pub fn retained_from(&self) -> Offset {
+        Offset(self.state.retained_from)
     }
 
     /// Decodes one entry of a retry log.
@@ -209,7 +256,7 @@ impl SharePartition {
         Entry::parse(bytes).map(drop)
     }
 
-    /// Ends the replay. `log` is the range of offsets in the retry log, and `has_snapshot` tells whether they
+    /// Ends the replay. `log` is the range of offsets that were replayed, and `has_snapshot` tells whether they
     /// contain a complete snapshot.
     ///
     /// # Errors
@@ -247,17 +294,31 @@ impl SharePartition {
         if self.is_suspended(cx) {
             return Availability::Empty;
         }
+        if self.state.progress.is_purging {
+            self.next_wake = Some(cx.now.monotonic);
+            return Availability::Reading;
+        }
         self.draining.prepare(&mut self.state, cx);
         if !self.draining.allows_leases(&self.state) {
             return self.await_sources(cx);
         }
-        let has_more_work = self.fill_window(cx);
+        let mut has_more_work = self.fill_window(cx);
+        // The admission has found a gap.
+        if self.is_suspended(cx) {
+            return Availability::Empty;
+        }
         let offer = self.offer(known_worker(worker), cx);
         if let Ok(offer) = offer
             && let Some(next) = Selection::new(Limits::NEXT, offer, &self.state, &self.buffers, cx)
         {
             return next.availability(&self.state, cx);
         }
+        if let Pace::Wait(until) = self.state.outage.pace(cx.now.monotonic) {
+            self.next_wake = Some(self.next_wake.map_or(until, |wake| wake.min(until)));
+            return Availability::Empty;
+        }
+        self.is_starved = offer.is_ok();
+        has_more_work |= self.sweep(cx);
         self.state.flush(cx);
         self.update_buffers(cx);
         if has_more_work || !cx.effects.is_empty() {
@@ -292,17 +353,26 @@ impl SharePartition {
     ) -> Option<Leased> {
         self.demand_until = cx.now.monotonic.plus_ms(cx.settings.idle_ms);
         self.lease_messages = request.messages_max;
+        self.run_max = request.run_max.min(request.messages_max);
         self.draining.prepare(&mut self.state, cx);
-        if self.is_suspended(cx) || !self.draining.allows_leases(&self.state) {
+        if self.is_suspended(cx)
+            || self.state.progress.is_purging
+            || !self.draining.allows_leases(&self.state)
+        {
             return None;
         }
         self.fill_window(cx);
+        // The admission has found a gap.
+        if self.is_suspended(cx) {
+            return None;
+        }
         recipient.worker = known_worker(recipient.worker);
         let offer = self.offer(recipient.worker, cx).ok()?;
         let limits = Limits {
             messages_max: request.messages_max,
             messages_extra: request.messages_extra,
             bytes_max: request.bytes_max,
+            run_max: request.run_max,
         };
         let selection = Selection::new(limits, offer, &self.state, &self.buffers, cx)?;
         let progress = &mut self.state.progress;
@@ -312,6 +382,8 @@ impl SharePartition {
         if offer == Offer::OnlyIsolated {
             self.isolation.on_leased(leased.ranges[0].first.0);
         }
+        let count: u32 = leased.ranges.iter().map(|range| range.count).sum();
+        self.is_starved = leased.available == 0 && count < request.messages_max / 2;
         Some(leased)
     }
 
@@ -388,10 +460,7 @@ impl SharePartition {
                 settlement::end_session(session, end, state, cx);
                 ShareResponse::EndSession(())
             }
-            ShareAction::DescribeShare => ShareResponse::DescribeShare(ShareStatus {
-                paused_messages: admin::paused_messages(&self.state),
-                ..self.status()
-            }),
+            ShareAction::DescribeShare => ShareResponse::DescribeShare(self.describe(cx)),
             ShareAction::ListPaused(from, limit) => {
                 ShareResponse::ListPaused(admin::list_paused(state, from, limit, cx.now.wall.0))
             }
@@ -416,10 +485,18 @@ impl SharePartition {
                         self.draining.reset();
                     }
                     self.demand_until = Monotonic(0);
+                    self.looks_ahead_from = cx.now.monotonic.plus_ms(cx.settings.idle_ms);
                 }
-                self.rescan = Rescan::default();
+                self.spill = Spill::default();
                 self.buffers.source.release_below(u64::MAX);
                 ShareResponse::ResetShare(())
+            }
+            ShareAction::Purge(end) => {
+                if i64::try_from(end.0).is_err() {
+                    return Err(Rejection::OffsetOutOfRange(None));
+                }
+                purge::start(end.0, state, cx);
+                ShareResponse::Purge(())
             }
             ShareAction::RecheckSources => {
                 self.draining.recheck(state);
@@ -436,8 +513,9 @@ impl SharePartition {
                 ShareResponse::FindHeld(ranges.iter().map(may_hold).collect())
             }
             ShareAction::IsDrained(offset, added) => {
-                let is_finished =
-                    admin::status(state).start_offset >= offset && draining::is_known(added, cx);
+                let is_finished = admin::status(state).start_offset >= offset
+                    && state.progress.gap.is_none()
+                    && draining::is_known(added, cx);
                 // After several cutovers, this partition may itself still wait for earlier sources of the same keys.
                 self.draining.poll(state, &self.buffers.source, cx);
                 ShareResponse::IsDrained(self.draining.is_drained() && is_finished)
@@ -503,8 +581,6 @@ impl SharePartition {
         } else if token == SourceWatch::TOKEN {
             self.watch
                 .on_response(&result, state, &mut self.buffers.source, cx);
-        } else if self.snapshot.reader.owns(token) {
-            self.snapshot.on_response(result, state, cx);
         } else {
             self.buffers.on_response(token, result, cx);
         }
@@ -514,8 +590,8 @@ impl SharePartition {
     /// the other methods, at [`Self::next_wake`], when congestion ends, and once a second.
     pub fn poll(&mut self, cx: &mut ShareContext) {
         // Each activity has its own budget, so that none can starve another.
-        let mut budgets = [(); 4].map(|()| Budget::new(cx));
-        let [decoding, expiring, parking, redriving] = &mut budgets;
+        let mut budgets = [(); 5].map(|()| Budget::new(cx));
+        let [decoding, expiring, parking, redriving, rewriting] = &mut budgets;
         let state = &mut self.state;
         state.awaits_quota = false;
         state.recent.shrink(cx.memory_bytes_max);
@@ -524,18 +600,30 @@ impl SharePartition {
         settlement::expire_leases(state, expiring, cx);
         self.isolation.poll(state, cx);
         if !cx.is_congested {
-            let rescan = &mut self.rescan;
             let undecided = self.isolation.undecided();
-            failures::park_failed(state, source, copies, rescan, undecided, parking, cx);
+            failures::park_failed(state, source, copies, undecided, parking, cx);
+            let opened_at = self.opening.opened_at;
+            let is_draining =
+                opened_at.is_some_and(|at| cx.now.monotonic.ms_since(at) < DRAINING_MS);
+            self.rewrite
+                .advance(is_draining, state, copies, rewriting, cx);
         }
+        purge::advance(state, expiring, cx);
+        // The topic's setting has changed.
+        if !cx.policy.waits_at_gap {
+            state.progress.gap = None;
+        }
+        let counts = state.window.counts();
+        let has_failures = state.parked.count(Reason::Retry) + counts.failed + counts.leased > 0;
+        state.outage.poll(has_failures, cx);
         oversized::restore_next(state, source, copies, cx);
         self.may_copy = !cx.is_congested && !state.exceeds_quota(cx) && !state.awaits_quota;
         self.watch.poll(state, source, parking, cx);
-        let rescan = &mut self.rescan;
         let losses = &mut self.losses;
-        let has_expired = retention::expire(state, source, rescan, losses, expiring, cx);
+        let has_expired = retention::expire(state, source, losses, expiring, cx);
         admin::redrive(&mut self.redrives, &self.draining, state, redriving, cx);
-        let has_more_work = self.fill_window(cx) || has_expired;
+        let is_filling = self.fill_window(cx);
+        let has_more_work = self.sweep(cx) || is_filling || has_expired;
         if self.reads_source(cx) {
             self.draining
                 .poll(&mut self.state, &self.buffers.source, cx);
@@ -559,15 +647,21 @@ impl SharePartition {
 
     /// The sizes that determine whether a snapshot is due.
     pub fn size(&self, settings: &ShareSettings) -> StateSize {
+        if self.rewrite.needs_snapshot {
+            return StateSize {
+                live_bytes: 0,
+                growth_bytes_min: 0,
+            };
+        }
         StateSize {
-            live_bytes: self.state.memory_bytes() as u64 + self.state.copy_bytes(),
+            live_bytes: self.state.memory_bytes() as u64,
             growth_bytes_min: settings.snapshot_bytes,
         }
     }
 
     /// Emits the appends of one part of a snapshot.
     pub fn write_snapshot(&mut self, part: Part, cx: &mut ShareContext) -> Progress {
-        // The copies can be large, and settlements need the space that remains.
+        // The rows can be numerous, and settlements need the space that remains.
         if cx.is_congested {
             return Progress::Blocked;
         }
@@ -575,9 +669,17 @@ impl SharePartition {
             let outbox = self.outbox.state().clone();
             let redrives = self.redrives.state().clone();
             let entry = Entry::SnapshotStart(outbox, redrives);
-            self.snapshot.start(entry, &mut self.state, cx);
+            let follows_rewrite = self.rewrite.needs_snapshot;
+            self.snapshot = Some(Snapshot::start(entry, follows_rewrite, &mut self.state, cx));
         }
-        let progress = self.snapshot.advance(&mut self.state, cx);
+        let Some(snapshot) = &mut self.snapshot else {
+            return Progress::Failed;
+        };
+        let progress = snapshot.advance(&mut self.state, cx);
+        if progress == Progress::Finished {
+            self.rewrite.needs_snapshot &= !snapshot.follows_rewrite;
+            self.snapshot = None;
+        }
         self.state.flush(cx);
         progress
     }
@@ -591,7 +693,6 @@ impl SharePartition {
     pub fn memory_bytes(&self) -> usize {
         self.state.memory_bytes()
             + self.buffers.memory_bytes()
-            + self.snapshot.reader.memory_bytes()
             + self.outbox.memory_bytes()
             + self.redrives.memory_bytes()
             + self.isolation.memory_bytes()
@@ -627,6 +728,25 @@ impl SharePartition {
             not_redriven: self.redrives.not_redriven(),
             ..admin::status(&self.state)
         }
+    }
+
+    /// The status, with the counts that take a scan.
+    fn describe(&self, cx: &ShareContext) -> ShareStatus {
+        let state = &self.state;
+        let mut status = self.status();
+        status.paused_messages = admin::paused_messages(state);
+        if !self.is_suspended(cx) && self.draining.stalled_by(state).is_none() {
+            let counts = state.window.counts();
+            status.ready = admin::ready(state, cx.now.wall.0);
+            status.is_unread_ready =
+                counts.ready > 0 && 2 * counts.ready >= state.window.pending_count() as u64;
+        }
+        // The probes need a worker, but more workers would not help.
+        if state.outage.pace(cx.now.monotonic) != Pace::Normal {
+            status.ready = status.ready.min(1);
+            status.is_unread_ready = false;
+        }
+        status
     }
 
     /// Whether the retry log had room for the copies of failed messages at the last poll.
@@ -667,7 +787,9 @@ impl SharePartition {
 
     /// Whether nothing may be leased. Settlements, retries and dead letters are still recorded.
     fn is_suspended(&self, cx: &ShareContext) -> bool {
-        cx.policy.is_paused || self.exceeds_dead_letter_rate(cx)
+        cx.policy.is_paused
+            || self.state.progress.gap.is_some()
+            || self.exceeds_dead_letter_rate(cx)
     }
 
     fn exceeds_dead_letter_rate(&self, cx: &ShareContext) -> bool {
@@ -682,54 +804,94 @@ impl SharePartition {
     }
 
     fn reads_source(&self, cx: &ShareContext) -> bool {
-        cx.subscription.kind == SubscriptionKind::Share && self.has_demand(cx)
+        cx.subscription.kind == SubscriptionKind::Share
+            && (self.has_demand(cx) || self.looks_ahead(cx))
+    }
+
+    /// Whether new messages are read although no worker fetches. That tells whether a worker would have anything to do, and
+    /// stores the messages that are delayed or behind a paused key.
+    fn looks_ahead(&self, cx: &ShareContext) -> bool {
+        let state = &self.state;
+        let counts = state.window.counts();
+        let is_undecided = counts.messages < cx.settings.ready_messages as u64
+            || (counts.ready == 0 && state.has_stopped_messages);
+        is_undecided
+            && self.watch.has_records_from(state.progress.frontier)
+            && cx.now.monotonic >= self.looks_ahead_from
+            && !self.is_suspended(cx)
+            && !state.is_full(cx)
+            && admission::window_capacity(state, cx) > 0
     }
 
     fn needs_messages(&self, cx: &ShareContext) -> bool {
         let counts = self.state.window.counts();
-        let target = (cx.settings.ready_messages as u64).max(2 * u64::from(self.lease_messages));
+        let mut target =
+            (cx.settings.ready_messages as u64).max(2 * u64::from(self.lease_messages));
+        if self.state.outage.pace(cx.now.monotonic) != Pace::Normal {
+            target *= OUTAGE_READ_AHEAD_FACTOR;
+        }
         let bytes_max = buffers::capacity_bytes(&self.state, cx) as u64 / 4;
         counts.ready == 0
             || (!cx.is_congested && counts.ready < target && counts.ready_bytes < bytes_max)
     }
 
-    /// Admits cached messages until enough are ready. Returns whether the budget ran out first.
+    /// Opens lanes and admits cached messages until enough are ready. Returns whether the budget ran out first.
     fn fill_window(&mut self, cx: &mut ShareContext) -> bool {
         self.buffers.follow_isolation(cx);
+        let mut opening = Budget::new(cx);
+        if !self.has_demand(cx) {
+            self.opening.cancel(&mut self.state);
+            self.is_starved = false;
+        } else if !self.state.progress.is_purging {
+            // The next run of a key is read while a worker has the current one.
+            let depth = 2 * self.run_max.max(1) as usize;
+            let copies = &self.buffers.copies;
+            self.opening
+                .advance(depth, &mut self.state, copies, &mut opening, cx);
+        }
         if !self.reads_source(cx) {
-            return false;
+            return opening.is_spent();
         }
         self.draining.prepare(&mut self.state, cx);
         let mut budget = Budget::new(cx);
-        let mut idle_steps = 0;
-        while idle_steps < 2 && !budget.is_spent() && self.needs_messages(cx) {
-            let state = &mut self.state;
+        let mut has_progress = true;
+        while has_progress && !budget.is_spent() && self.needs_messages(cx) && self.reads_source(cx)
+        {
             let source = &self.buffers.source;
-            let has_progress = if self.is_rescan_next {
-                self.rescan.advance(state, source, &mut budget, cx)
-            } else {
-                admission::advance(state, source, &mut self.draining, &mut budget, cx)
-            };
-            self.is_rescan_next = !self.is_rescan_next;
-            idle_steps = if has_progress { 0 } else { idle_steps + 1 };
+            has_progress =
+                admission::advance(&mut self.state, source, &mut self.draining, &mut budget, cx);
         }
-        budget.is_spent()
+        opening.is_spent() || budget.is_spent()
+    }
+
+    /// Moves waiting messages to their lanes, if that is due. Returns whether it did any work.
+    fn sweep(&mut self, cx: &mut ShareContext) -> bool {
+        self.spill.needs_other_keys = self.is_starved
+            && cx.policy.contract == Contract::PauseKey
+            && self.state.window.counts().ready == 0
+            && self.opening.loading().next().is_none()
+            && self.state.outage.pace(cx.now.monotonic) == Pace::Normal;
+        let source = &self.buffers.source;
+        self.spill
+            .advance(&mut self.state, source, &mut Budget::new(cx), cx)
     }
 
     fn update_buffers(&mut self, cx: &mut ShareContext) {
-        let reads_source = self.reads_source(cx);
-        let needs = Needs {
+        let state = &self.state;
+        let source = &self.buffers.source;
+        let frontier = state.progress.frontier;
+        let next_read = source.extent_end(frontier).unwrap_or(frontier);
+        let mut needs = Needs {
             has_demand: self.has_demand(cx),
-            frontier: reads_source.then_some(self.state.progress.frontier),
-            rescan: if reads_source {
-                self.rescan.position()
-            } else {
-                None
-            },
+            frontier: self.reads_source(cx).then_some(frontier),
+            has_room: self.spill.allows_read(next_read, state, source, cx),
+            spilled: self.spill.position(state, cx),
             leased: self.watch.position(),
-            dead_letters: &self.outbox_batch,
+            copies: self.outbox_batch.clone(),
+            chunks: self.opening.loading().collect(),
         };
-        self.buffers.update(&needs, &self.state, cx);
+        self.rewrite.add_needs(&mut needs.copies, &mut needs.chunks);
+        self.buffers.update(&needs, state, cx);
     }
 
     /// Passes the oldest dead letters to the outbox once their copies are loaded.
@@ -772,12 +934,18 @@ impl SharePartition {
 
     fn find_stall(&self, cx: &ShareContext) -> Option<Stall> {
         let state = &self.state;
-        let is_window_full =
-            admission::window_capacity(state, cx) == 0 && state.window.counts().ready == 0;
+        // A sweep makes room in a window that has pending messages.
+        let is_window_full = admission::window_capacity(state, cx) == 0
+            && state.window.counts().ready == 0
+            && (state.window.pending_count() == 0 || cx.is_congested || !state.admits_chunks(cx));
         if cx.policy.is_paused {
             Some(Stall::Paused)
+        } else if state.progress.gap.is_some() {
+            Some(Stall::Gap)
         } else if self.exceeds_dead_letter_rate(cx) {
             Some(Stall::DeadLetterRate)
+        } else if state.outage.pace(cx.now.monotonic) != Pace::Normal {
+            Some(Stall::Outage)
         } else if self.draining.stalled_by(state).is_some() && self.has_demand(cx) {
             Some(Stall::Draining)
         } else if self.outbox.is_failing() {
@@ -815,12 +983,17 @@ impl SharePartition {
         } else {
             None
         };
-        let readers = self.buffers.readers().chain([&self.snapshot.reader]);
-        readers
+        let probe = match self.state.outage.pace(now) {
+            Pace::Wait(until) if self.has_demand(cx) => Some(until),
+            _ => None,
+        };
+        self.buffers
+            .readers()
             .map(|reader| reader.next_wake(now))
             .chain([
                 expiry,
                 due,
+                probe,
                 self.watch.next_wake(&self.state),
                 self.outbox.next_wake(),
                 self.redrives.next_wake(),

@@ -6,8 +6,8 @@
 //! Invariant 1: a copy without content is never delivered.
 
 use super::copies::Copies;
-use super::delays::unpark;
-use super::parked::ParkedMessage;
+use super::entry::{Entry, ParkedMessage, Reason};
+use super::retention::pause_key;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use crate::share::ShareContext;
@@ -35,17 +35,24 @@ pub(super) fn restore_next(
     cx: &mut ShareContext,
 ) {
     while let Some(Omitted { offset, parked }) = next_omitted(state, copies, cx) {
-        let message = match source.lookup(offset) {
-            Lookup::Batch(batch) => batch.messages(offset).next(),
-            Lookup::Gap(_) | Lookup::Deleted(_) => None,
-            Lookup::Uncached => return,
-        };
-        if let Some(message) = message.filter(|message| message.offset.0 == offset) {
+        if matches!(source.lookup(offset), Lookup::Uncached) {
+            return;
+        }
+        if let Some(message) = source.message(offset) {
             copies.restore(parked.copy, message);
         } else {
             copies.take(parked.copy);
             state.count_expired(1);
-            unpark(offset, parked.key, state, cx);
+            if parked.key.is_ordered() && offset < source.log_start {
+                pause_key(parked.key, offset, parked.timestamp_ms, state, cx);
+            }
+            if state
+                .parked
+                .get(offset)
+                .is_some_and(|row| row.reason != Reason::Lost)
+            {
+                state.write(Entry::Unparked(offset));
+            }
             state.end_transition(cx);
         }
     }

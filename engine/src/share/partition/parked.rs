@@ -1,4 +1,4 @@
-//! The index of messages that wait for a due time, a redrive or a skip. Their content is in the retry
+//! The index of messages that wait for a due time, a redrive, a skip or their turn. Their content is in the retry
 //! log. A message takes 56 bytes here, or 72 if it is ordered.
 //!
 //! Invariants:
@@ -10,44 +10,27 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use super::compact_map::CompactMap;
-use super::entry::{KeyHash, Reason};
+use super::entry::{CopyRef, KeyHash, ParkedMessage, Reason};
+use super::turns::Turns;
 use crate::encoding;
 use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::mutations::{Rule, holds};
 use crate::share::PausedKey;
-use crate::share::message::Message;
 
 const FAILURE_OVERHEAD_BYTES: usize = 56;
 
+/// In the order of their numbers.
+const REASONS: [Reason; 6] = [
+    Reason::Delayed,
+    Reason::Retry,
+    Reason::Redriven,
+    Reason::Paused,
+    Reason::Waiting,
+    Reason::Lost,
+];
+
 /// The due time that marks the copy of a tombstone. The source may have removed the record, so a reset keeps the copy.
 pub(super) const TOMBSTONE_DUE_MS: u64 = 1;
-
-/// The location of a message's content.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct CopyRef {
-    /// The offset in the retry log.
-    pub log_offset: u64,
-    pub bytes: usize,
-}
-
-impl CopyRef {
-    pub fn new(log_offset: u64, message: &Message) -> Self {
-        Self {
-            log_offset,
-            bytes: message.bytes(),
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ParkedMessage {
-    pub key: KeyHash,
-    pub reason: Reason,
-    pub due_ms: u64,
-    pub timestamp_ms: u64,
-    /// Unused if the reason is `Paused`.
-    pub copy: CopyRef,
-}
 
 impl ParkedMessage {
     fn is_tombstone(&self) -> bool {
@@ -55,14 +38,14 @@ impl ParkedMessage {
     }
 }
 
-/// A [`ParkedMessage`] with 48 bits for each time, 30 for the size and 2 for the reason.
+/// A [`ParkedMessage`] with 48 bits for each time, 29 for the size and 3 for the reason.
 #[derive(Clone, Copy, Debug, Default)]
 struct Packed([u64; 4]);
 
 impl Packed {
     fn new(message: ParkedMessage) -> Self {
         let time = |ms: u64| ms.min(u64::MAX >> 16) << 16;
-        let rest = ((message.copy.bytes as u64).min((1 << 30) - 1) << 2) | message.reason as u64;
+        let rest = ((message.copy.bytes as u64).min((1 << 29) - 1) << 3) | message.reason as u64;
         Self([
             message.key.0,
             message.copy.log_offset,
@@ -72,22 +55,16 @@ impl Packed {
     }
 
     fn unpack(self) -> ParkedMessage {
-        const REASONS: [Reason; 4] = [
-            Reason::Delayed,
-            Reason::Retry,
-            Reason::Redriven,
-            Reason::Paused,
-        ];
         let [key, log_offset, due, timestamp] = self.0;
         let rest = (((due & 0xffff) << 16) | (timestamp & 0xffff)) as usize;
         ParkedMessage {
             key: KeyHash(key),
-            reason: REASONS[rest & 3],
+            reason: REASONS[rest & 7],
             due_ms: due >> 16,
             timestamp_ms: timestamp >> 16,
             copy: CopyRef {
                 log_offset,
-                bytes: rest >> 2,
+                bytes: rest >> 3,
             },
         }
     }
@@ -108,11 +85,14 @@ pub(super) struct Parked {
     timers: CompactMap<Due, ()>,
     /// The same for redriven messages.
     redriven: CompactMap<Due, ()>,
-    /// An encoded [`PausedKey`] for each ordered message that has failed, or is delayed and has successors.
+    /// The offsets of the waiting messages that are neither leased nor blocked. Keys take turns.
+    waiting: Turns<u64>,
+    /// An encoded [`PausedKey`] for each ordered message that has failed, is lost, or is delayed and has successors.
     failures: BTreeMap<u64, Box<[u8]>>,
     failure_bytes: usize,
-    counts: [u64; 4],
-    copy_bytes: u64,
+    /// The number of messages and the size of their copies, by reason.
+    counts: [u64; REASONS.len()],
+    copy_bytes: [u64; REASONS.len()],
 }
 
 impl Parked {
@@ -128,11 +108,17 @@ impl Parked {
         self.messages
             .iter_from(0)
             .take_while(|(parked, _)| *parked < offset)
+            .filter(|(_, packed)| packed.unpack().reason != Reason::Lost)
             .count() as u64
     }
 
     pub fn copy_bytes(&self) -> u64 {
-        self.copy_bytes
+        self.copy_bytes.iter().sum()
+    }
+
+    /// The part of [`Self::copy_bytes`] that belongs to waiting messages.
+    pub fn waiting_bytes(&self) -> u64 {
+        self.copy_bytes[Reason::Waiting as usize]
     }
 
     pub fn memory_bytes(&self) -> usize {
@@ -140,6 +126,7 @@ impl Parked {
             + self.keys.memory_bytes()
             + self.timers.memory_bytes()
             + self.redriven.memory_bytes()
+            + self.waiting.memory_bytes()
             + self.failure_bytes
     }
 
@@ -176,6 +163,18 @@ impl Parked {
         (found == key && holds(Rule::ParkedBlocksKey)).then_some(offset)
     }
 
+    /// The offset of the newest message of `key` below `offset`.
+    pub fn last_before(&self, key: KeyHash, offset: u64) -> Option<u64> {
+        let (found, earlier) = self.keys.key_before((key, offset))?;
+        (found == key).then_some(earlier)
+    }
+
+    /// The offsets of the messages of `key`.
+    pub fn queue(&self, key: KeyHash) -> impl Iterator<Item = u64> {
+        let rows = self.keys.iter_from((key, 0));
+        rows.map_while(move |((found, offset), ())| (found == key).then_some(offset))
+    }
+
     /// The offsets of the messages of `key` after `offset`.
     pub fn successors(&self, key: KeyHash, offset: u64) -> impl Iterator<Item = u64> {
         let rows = self.keys.iter_from((key, offset + 1));
@@ -186,11 +185,6 @@ impl Parked {
     pub fn next_key(&self, after: KeyHash) -> Option<KeyHash> {
         let ((key, _), ()) = self.keys.iter_from((after, u64::MAX)).next()?;
         Some(key)
-    }
-
-    /// Whether an earlier message of the key is parked.
-    pub fn blocks(&self, key: KeyHash, offset: u64) -> bool {
-        self.first_of(key).is_some_and(|first| first < offset)
     }
 
     /// The delayed and retried messages that can be leased, in delivery order.
@@ -221,6 +215,16 @@ impl Parked {
         self.redriven.len()
     }
 
+    /// The waiting messages that can be leased, in delivery order.
+    pub fn waiting(&self) -> impl Iterator<Item = (u64, ParkedMessage)> {
+        let offsets = self.waiting.iter();
+        offsets.filter_map(|offset| Some((offset, self.get(offset)?)))
+    }
+
+    pub fn waiting_ready(&self) -> usize {
+        self.waiting.len()
+    }
+
     pub fn failures_from(&self, offset: u64) -> impl Iterator<Item = PausedKey> {
         self.failures
             .range(offset..)
@@ -248,7 +252,7 @@ impl Parked {
             self.keys.insert((message.key, offset), ());
         }
         self.counts[message.reason as usize] += 1;
-        self.copy_bytes += packed.unpack().copy.bytes as u64;
+        self.copy_bytes[message.reason as usize] += packed.unpack().copy.bytes as u64;
     }
 
     pub fn put_failure(&mut self, failure: &PausedKey) {
@@ -271,7 +275,9 @@ impl Parked {
         let queue = match message.reason {
             Reason::Delayed | Reason::Retry => &mut self.timers,
             Reason::Redriven => &mut self.redriven,
-            Reason::Paused => return,
+            Reason::Waiting if is_ready => return self.waiting.push(offset),
+            Reason::Waiting => return self.waiting.remove(offset),
+            Reason::Paused | Reason::Lost => return,
         };
         let due = Due {
             at_ms: message.due_ms,
@@ -289,7 +295,7 @@ impl Parked {
         if let Some(message) = self.messages.remove(offset).map(Packed::unpack) {
             self.keys.remove((message.key, offset));
             self.counts[message.reason as usize] -= 1;
-            self.copy_bytes -= message.copy.bytes as u64;
+            self.copy_bytes[message.reason as usize] -= message.copy.bytes as u64;
         }
     }
 
@@ -302,7 +308,7 @@ impl Parked {
     pub fn check_invariants(&self, checker: &mut Checker) {
         self.messages.check_invariants(checker);
         self.keys.check_invariants(checker);
-        let mut counts = [0; 4];
+        let mut counts = [0; REASONS.len()];
         let mut copy_bytes = 0;
         let mut ordered = 0;
         for (offset, packed) in self.messages.iter_from(0) {
@@ -319,7 +325,7 @@ impl Parked {
             }
         }
         invariant_eq!(1, self.counts, counts);
-        invariant_eq!(1, self.copy_bytes, copy_bytes);
+        invariant_eq!(1, self.copy_bytes(), copy_bytes);
         invariant_eq!(1, self.keys.len(), ordered);
         for queue in [&self.timers, &self.redriven] {
             queue.check_invariants(checker);

@@ -1,69 +1,65 @@
-//! Gives up messages that retention or compaction has removed from the source. A leased or parked message never expires.
+//! Gives up messages that retention or compaction has removed from the source. A leased message never expires, nor does one that
+//! is parked or in a lane.
+//!
+//! Invariant 1: no later message of an ordered key is delivered after a lost one, until an operator has skipped the *gap*.
+//! The gap pauses only its key if that is listed as paused. Otherwise its keys are unknown, and it pauses the partition,
+//! unless `corelog.on_gap` is `continue`.
+
+use core::ops::Range;
 
 use super::Budget;
-use super::entry::{Backlog, Entry, Phase, Run};
+use super::entry::{CopyRef, Entry, Gap, KeyHash, ParkedMessage, Phase, Reason, Run};
 use super::losses::Losses;
-use super::rescan::{Rescan, write_backlog};
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use super::window::Origin;
 use crate::mutations::{Rule, holds};
-use crate::share::{ShareContext, SubscriptionKind};
+use crate::share::{PausedKey, ShareContext, SubscriptionKind};
 
 /// Returns whether the state changed.
 pub(super) fn expire(
     state: &mut State,
     source: &SourceCache,
-    rescan: &mut Rescan,
     losses: &mut Losses,
     budget: &mut Budget,
     cx: &mut ShareContext,
 ) -> bool {
     let mut is_changed = false;
     while !budget.is_spent() {
-        let failed = state
-            .window
+        let window = &state.window;
+        let oldest = window
+            .next_pending(0)
+            .and_then(|offset| window.find(offset));
+        let failed = window
             .failed(Origin::Source)
             .next()
             .map(|failed| (failed.first, failed.run));
-        let lost = [state.window.ready().next(), failed]
+        let lost = [oldest, window.ready().next(), failed]
             .into_iter()
             .flatten()
-            .find_map(|(first, run)| Some((first, lost_prefix(first, run, source)?)));
-        if let Some((first, count)) = lost {
-            let run = state.window.find(first);
-            let is_reported = run.is_some_and(|(_, run)| matches!(run.phase, Phase::Failed(_)))
-                && holds(Rule::LostNackReported);
+            .find_map(|(first, run)| Some((first, lost_prefix(first, run, source)?, run)));
+        if let Some((first, count, run)) = lost {
+            let offsets = first..first + u64::from(count);
+            let key = run.key;
+            let timestamp_ms = run.timestamp_ms;
+            let is_reported =
+                matches!(run.phase, Phase::Failed(_)) && holds(Rule::LostNackReported);
             if is_reported {
-                losses.add(first..first + u64::from(count));
+                losses.add(offsets.clone());
             }
             if is_reported || first < source.log_start {
-                state.expire(first..first + u64::from(count));
+                state.expire(offsets);
             } else {
                 state.count_missing(count.into(), cx);
             }
+            if first < source.log_start && key.is_ordered() {
+                pause_key(key, first, timestamp_ms, state, cx);
+            }
             state.write(Entry::RunRemoved(first, count));
-        } else if let Some((key, backlog)) = state.backlogs.oldest()
-            && backlog.cursor < source.log_start
-        {
-            rescan.exclude(key);
-            // Compaction may be enabled before the backlog ends.
-            let lost = deleted_at_least(&backlog, source.log_start);
-            let message_bytes = backlog.bytes / backlog.count.max(1);
-            let backlog = Backlog {
-                cursor: source.log_start,
-                count: backlog.count - lost,
-                bytes: backlog.bytes - lost * message_bytes,
-                is_truncated: true,
-                ..backlog
-            };
-            let missing = write_backlog(state, key, backlog);
-            state.count_expired(lost + missing);
         } else if cx.subscription.kind == SubscriptionKind::Share
             && let Lookup::Deleted(end) = source.lookup(state.progress.frontier)
         {
-            state.expire(state.progress.frontier..end);
-            state.progress.frontier = end;
+            expire_unread(end, state, cx);
         } else {
             break;
         }
@@ -74,17 +70,79 @@ pub(super) fn expire(
     is_changed
 }
 
-/// A lower bound for the messages of a backlog below `log_start`. An exact count would take a read of all later records
-/// after each deletion, so the rest is counted when the backlog ends.
-fn deleted_at_least(backlog: &Backlog, log_start: u64) -> u64 {
-    if !holds(Rule::PartialLossCounted) {
-        return 0;
+/// Moves the frontier to `end`, because the source has deleted the offsets before it.
+pub(super) fn expire_unread(end: u64, state: &mut State, cx: &ShareContext) {
+    let offsets = state.progress.frontier..end;
+    state.progress.frontier = end;
+    state.expire(offsets.clone());
+    pause_partition(offsets, state, cx);
+}
+
+/// Whether the deletion of the message at `offset` breaks an order.
+fn is_gap(offset: u64, state: &State, cx: &ShareContext) -> bool {
+    // The log start of a topic that is only compacted passes nothing but superseded records.
+    let source = cx.image.topic(cx.subscription.source);
+    cx.policy.contract.is_ordered()
+        && offset >= state.progress.purged_below
+        && source.is_some_and(|topic| topic.settings.allows_record_deletion())
+        && holds(Rule::GapPauses)
+}
+
+fn pause_partition(offsets: Range<u64>, state: &mut State, cx: &ShareContext) {
+    if !cx.policy.waits_at_gap || !is_gap(offsets.end - 1, state, cx) {
+        return;
     }
-    let retained_offsets = (backlog.last + 1).saturating_sub(log_start);
-    let deleted = backlog.cursor..log_start;
-    let is_first_deleted = backlog.first.is_some_and(|first| deleted.contains(&first));
-    let excess = backlog.count.saturating_sub(retained_offsets);
-    excess.max(u64::from(is_first_deleted)).min(backlog.count)
+    let gap = state.progress.gap.get_or_insert(Gap {
+        first: offsets.start,
+        end: offsets.end,
+        count: 0,
+        since_ms: cx.now.wall.0,
+    });
+    gap.end = gap.end.max(offsets.end);
+    gap.count = gap.count.saturating_add(offsets.end - offsets.start);
+}
+
+/// Records that the message of `key` at `offset` is lost.
+pub(super) fn pause_key(
+    key: KeyHash,
+    offset: u64,
+    timestamp_ms: u64,
+    state: &mut State,
+    cx: &ShareContext,
+) {
+    if !is_gap(offset, state, cx) {
+        return;
+    }
+    let first = state.parked.first_of(key).filter(|first| *first <= offset);
+    let Some(blocker) = first.and_then(|first| state.parked.failure(first)) else {
+        return pause_partition(offset..offset + 1, state, cx);
+    };
+    let previous = state.parked.last_before(key, offset);
+    let adjacent = previous
+        .and_then(|previous| state.parked.failure(previous))
+        .filter(|listed| listed.lost > 0)
+        .filter(|listed| {
+            state
+                .lanes
+                .get(key)
+                .is_none_or(|lane| lane.last < listed.offset.0)
+        });
+    if let Some(listed) = adjacent {
+        let lost = listed.lost.saturating_add(1);
+        return state.write(Entry::LastFailure(PausedKey { lost, ..listed }));
+    }
+    let row = ParkedMessage {
+        key,
+        reason: Reason::Lost,
+        due_ms: 0,
+        timestamp_ms,
+        copy: CopyRef::default(),
+    };
+    state.write(Entry::ParkedRow(offset, row));
+    state.write(Entry::LastFailure(PausedKey {
+        lost: 1,
+        ..PausedKey::new(blocker.key, offset, cx.now.wall.0)
+    }));
 }
 
 /// The number of messages at the start of a run whose content is gone.

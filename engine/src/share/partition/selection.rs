@@ -1,7 +1,8 @@
 //! Chooses the messages of a lease and encodes them.
 //!
-//! Due messages come first, then new messages, then redriven ones. A *suspect*, a message whose previous lease
-//! expired, may have crashed its worker. Leases of suspects alternate with those of other messages.
+//! Due messages come first, then new messages and those of lanes, then redriven ones. Room that remains is filled with the
+//! successors of the chosen messages. A *suspect*, a message whose last two leases expired, may have crashed its workers. Leases
+//! of suspects alternate with those of other messages.
 //!
 //! Invariants:
 //! 1. The batches and ranges of a lease ascend without overlap.
@@ -18,8 +19,8 @@ use corelog_batch::HEADER_BYTES;
 
 use super::buffers::Buffers;
 use super::copies::Copies;
-use super::entry::{Entry, Lease, Phase, Reason, Run};
-use super::parked::ParkedMessage;
+use super::entry::{Entry, KeyHash, Lease, ParkedMessage, Phase, Reason, Run};
+use super::outage::{PROBE_MESSAGES, Pace};
 use super::source_batch::SourceBatch;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
@@ -44,7 +45,7 @@ const REDRIVE_INTERVAL_LEASES: u64 = 8;
 const ADDED_HEADER_BYTES: usize = 256;
 
 /// The suspects of an expired lease are delivered again in this many parts. A poison message among 500 is then isolated
-/// after three crashes and 24 fetches. Halving would need about as many fetches, but nine crashes.
+/// after three more crashes and 24 fetches. Halving would need about as many fetches, but nine crashes.
 const SPLIT_FACTOR: u32 = 8;
 
 /// The selection passes over at most this many due messages of another kind.
@@ -61,8 +62,10 @@ enum Kind {
 
 impl Kind {
     fn of(parked: &ParkedMessage, message: &Message) -> Self {
-        let class = message.history.last_failure().map(|failure| failure.class);
-        if parked.reason != Reason::Retry || class != Some(ErrorClass::LeaseExpired) {
+        // One expiry is usually a deploy or a lost machine, and says nothing about the message.
+        let latest = message.history.failures.iter().rev().take(2);
+        let expiries = latest.filter(|failure| failure.class == ErrorClass::LeaseExpired);
+        if parked.reason != Reason::Retry || expiries.count() < 2 {
             return Self::Ordinary;
         }
         let limit = message.history.response_limit;
@@ -84,6 +87,7 @@ pub(super) struct Limits {
     pub messages_max: u32,
     pub messages_extra: u32,
     pub bytes_max: usize,
+    pub run_max: u32,
 }
 
 impl Limits {
@@ -92,6 +96,7 @@ impl Limits {
         messages_max: 1,
         messages_extra: 0,
         bytes_max: 0,
+        run_max: 1,
     };
 }
 
@@ -102,6 +107,7 @@ pub(super) struct Selection<'a> {
     bytes_left: usize,
     kind: Kind,
     contract: Contract,
+    is_probe: bool,
 }
 
 /// Consecutive messages of one run and one batch.
@@ -130,13 +136,23 @@ impl Part<'_> {
 impl<'a> Selection<'a> {
     /// Returns `None` if no message is both ready and cached.
     pub fn new(
-        limits: Limits,
+        mut limits: Limits,
         offer: Offer,
         state: &State,
         buffers: &'a Buffers,
         cx: &ShareContext,
     ) -> Option<Self> {
         let Buffers { source, copies, .. } = buffers;
+        let pace = state.outage.pace(cx.now.monotonic);
+        match pace {
+            Pace::Normal => {}
+            Pace::Wait(_) => return None,
+            Pace::Probe { .. } => {
+                limits.messages_max = limits.messages_max.min(PROBE_MESSAGES);
+                limits.messages_extra = 0;
+                limits.run_max = 1;
+            }
+        }
         let mut selection = Self {
             parts: Vec::new(),
             messages_left: limits.messages_max,
@@ -144,6 +160,7 @@ impl<'a> Selection<'a> {
             bytes_left: limits.bytes_max,
             kind: Kind::Ordinary,
             contract: cx.policy.contract,
+            is_probe: pace != Pace::Normal,
         };
         let leased = state.window.counts().parked as usize;
         let mut capacity = cx.settings.window_messages_max.saturating_sub(leased);
@@ -159,15 +176,37 @@ impl<'a> Selection<'a> {
         let prefers_suspects =
             suspects.is_some() && (!state.has_leased_suspects || !holds(Rule::SuspectsSplit));
         if offer != Offer::OnlyIsolated && !prefers_suspects {
-            let prefers_redriven =
-                (state.progress.last_lease + 1).is_multiple_of(REDRIVE_INTERVAL_LEASES);
-            if prefers_redriven {
-                selection.add_parked(state.parked.redriven(), copies, &mut capacity);
+            let parked = &state.parked;
+            let number = state.progress.last_lease + 1;
+            let prefers_redriven = number.is_multiple_of(REDRIVE_INTERVAL_LEASES);
+            let prefers_newest = pace
+                == (Pace::Probe {
+                    prefers_newest: true,
+                });
+            // The keys of the window and those of the lanes take turns.
+            let prefers_lanes = number.is_multiple_of(2);
+            let waiting = || parked.waiting().map(|(_, message)| message);
+            if prefers_newest {
+                selection.add_ready(state.window.ready().rev(), source);
             }
-            selection.add_parked(state.parked.due(cx.now.wall.0), copies, &mut capacity);
-            selection.add_ready(state, source);
+            if prefers_redriven {
+                selection.add_parked(parked.redriven(), copies, &mut capacity);
+            }
+            selection.add_parked(parked.due(cx.now.wall.0), copies, &mut capacity);
+            if prefers_lanes {
+                selection.add_parked(waiting(), copies, &mut capacity);
+            }
+            if !prefers_newest {
+                selection.add_ready(state.window.ready(), source);
+            }
+            if !prefers_lanes {
+                selection.add_parked(waiting(), copies, &mut capacity);
+            }
             if !prefers_redriven {
-                selection.add_parked(state.parked.redriven(), copies, &mut capacity);
+                selection.add_parked(parked.redriven(), copies, &mut capacity);
+            }
+            if limits.run_max > 1 {
+                selection.add_successors(limits.run_max, state, buffers, &mut capacity, cx);
             }
         }
         if selection.parts.is_empty()
@@ -256,6 +295,7 @@ impl<'a> Selection<'a> {
                 message_bytes: 0,
                 timestamp_ms: parked.timestamp_ms,
                 is_parked: true,
+                is_delayed: parked.reason == Reason::Delayed,
                 phase: Phase::Pending,
             };
             let part = Part {
@@ -268,9 +308,58 @@ impl<'a> Selection<'a> {
         }
     }
 
-    fn add_ready(&mut self, state: &State, source: &'a SourceCache) {
+    /// Extends each ordered message to a run of at most `run_max`. The keys share the remaining room equally.
+    fn add_successors(
+        &mut self,
+        run_max: u32,
+        state: &State,
+        buffers: &'a Buffers,
+        capacity: &mut usize,
+        cx: &ShareContext,
+    ) {
+        let may_lead = |part: &&Part| {
+            let key = part.run.key;
+            // A message that has failed may well fail again, and its successors would be sent in vain.
+            let has_failed =
+                matches!(part.content, Content::Parked(message) if message.history.attempts > 0);
+            let was_in_expired_run = state
+                .expired_runs
+                .get(&key)
+                .is_some_and(|last| part.first <= *last);
+            key.is_ordered() && !has_failed && !was_in_expired_run
+        };
+        let heads = self.parts.iter().filter(may_lead);
+        let heads: Vec<(KeyHash, u64)> = heads.map(|part| (part.run.key, part.first)).collect();
+        for (index, &(key, mut offset)) in heads.iter().enumerate() {
+            let share = self.messages_left.div_ceil((heads.len() - index) as u32);
+            for _ in 0..share.min(run_max - 1) {
+                let Some(next) = state.successor(key, offset) else {
+                    break;
+                };
+                let count = self.parts.len();
+                if let Some(parked) = state.parked.get(next) {
+                    let is_undelivered = matches!(parked.reason, Reason::Waiting | Reason::Delayed);
+                    let due = (is_undelivered && parked.due_ms <= cx.now.wall.0).then_some(parked);
+                    self.add_parked(due.into_iter(), &buffers.copies, capacity);
+                } else {
+                    self.add_ready(state.window.find(next).into_iter(), &buffers.source);
+                }
+                // A run has no holes, so it ends before a message that is not due, not buffered or too large.
+                if self.parts.len() == count {
+                    break;
+                }
+                offset = next;
+            }
+        }
+    }
+
+    fn add_ready<'r>(
+        &mut self,
+        runs: impl Iterator<Item = (u64, &'r Run)>,
+        source: &'a SourceCache,
+    ) {
         let mut uncached = 0;
-        for (mut offset, run) in state.window.ready() {
+        for (mut offset, run) in runs {
             let end = run.end(offset);
             while offset < end
                 && !self.is_full()
@@ -358,6 +447,7 @@ impl<'a> Selection<'a> {
         let is_shared =
             recipient.worker.is_some() || (!is_isolated && (total > 1 || request.is_combined));
         state.has_leased_suspects = self.kind != Kind::Ordinary;
+        state.outage.on_leased(cx.now.monotonic);
         let mut ranges: Vec<LeasedRange> = Vec::new();
         for Part {
             first,
@@ -385,6 +475,7 @@ impl<'a> Selection<'a> {
                 is_shared,
                 worker: recipient.worker,
                 response_limit,
+                is_probe: self.is_probe,
                 deadline: cx.now.monotonic.plus_ms(duration_ms),
             };
             state.write(Entry::Run(first, run.with(count, Phase::Leased(lease))));
@@ -490,6 +581,8 @@ fn next_suspects(offer: Offer, state: &State, copies: &Copies, cx: &ShareContext
 
 /// A lower estimate of the number of ready messages.
 fn available(state: &State, cx: &ShareContext) -> u32 {
-    let parked = state.parked.due(cx.now.wall.0).take(64).count() + state.parked.redriven_ready();
+    let parked = state.parked.due(cx.now.wall.0).take(64).count()
+        + state.parked.redriven_ready()
+        + state.parked.waiting_ready();
     u32::try_from(state.window.counts().ready + parked as u64).unwrap_or(u32::MAX)
 }

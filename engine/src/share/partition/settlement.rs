@@ -1,15 +1,23 @@
 //! Ends and extends leases.
 //!
-//! Invariant 1: a settlement is validated for all of its offsets before it changes any of them.
+//! A worker can hold a *run* of consecutive messages of one key.
+//!
+//! Invariants:
+//! 1. A settlement is validated for all of its offsets before it changes any of them.
+//! 2. Only the first message of a run can be acknowledged or fail. If it fails, or if any message of the run is returned, the
+//!    later ones are *recalled*: they wait again, with all their attempts.
 
 use alloc::boxed::Box;
+use alloc::vec;
 use alloc::vec::Vec;
 
+use super::Budget;
 use super::copies::Copies;
-use super::entry::{Entry, FailedDelivery, Lease, Phase, Run, SettledRange, SettlementKind};
+use super::entry::{
+    Entry, FailedDelivery, KeyHash, Lease, Phase, Run, SettledRange, SettlementKind,
+};
 use super::state::State;
 use super::window::LeasedRun;
-use super::{Budget, delays};
 use crate::limits::{DELAY_MS_MAX, LEASE_MS};
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
@@ -18,7 +26,10 @@ use crate::share::{
     Settlement, ShareContext,
 };
 
-/// Leased messages of one run.
+/// The most keys that are remembered in [`State::expired_runs`].
+const EXPIRED_RUNS_MAX: usize = 1_024;
+
+/// Leased messages of one run of the window.
 struct Held {
     first: u64,
     run: Run,
@@ -45,9 +56,42 @@ impl Held {
             failure,
         };
         self.set_phase(Phase::Failed(Box::new(delivery)), state);
+        recall(self.run.key, self.first + 1, state);
+    }
+
+    /// Makes the messages available again, without counting the attempt.
+    fn give_back(&self, state: &mut State) {
+        if self.run.is_parked {
+            state.write(Entry::RunRemoved(self.first, self.run.count));
+        } else {
+            self.set_phase(Phase::Pending, state);
+        }
+        if self.first < state.progress.purged_below {
+            state.restart_purge();
+        }
+    }
+
+    /// Whether an earlier message of the run is still leased.
+    fn has_predecessor(&self, state: &State) -> bool {
+        let oldest = state.window.outstanding(self.run.key);
+        oldest.is_some_and(|oldest| oldest < self.first)
     }
 
     fn expire(&self, error: &str, delay_ms: Option<u64>, state: &mut State, cx: &mut ShareContext) {
+        let key = self.run.key;
+        // The worker has extended only the message that it is processing, and has not reached this one.
+        if self.has_predecessor(state) {
+            recall(key, self.first, state);
+            return state.end_transition(cx);
+        }
+        // Any message of the run may have crashed the worker, before it reported the earlier ones.
+        let rest = state.window.leased_from(key, self.first + 1);
+        if let Some(last) = rest.last().map(|leased| leased.first) {
+            if state.expired_runs.len() == EXPIRED_RUNS_MAX {
+                state.expired_runs.pop_first();
+            }
+            state.expired_runs.insert(key, last);
+        }
         state.progress.totals.leases_expired += u64::from(self.run.count);
         self.fail(
             Failure {
@@ -67,54 +111,74 @@ impl Held {
         match outcome {
             Outcome::Ack => {
                 state.progress.totals.acked += u64::from(count);
+                state.outage.on_acknowledged(count, cx.now.monotonic);
+                if state.expired_runs.get(&self.run.key) == Some(&first) {
+                    state.expired_runs.remove(&self.run.key);
+                }
                 if let Some(parked) = state.parked.get(first) {
                     copies.take(parked.copy);
-                    delays::unpark(first, parked.key, state, cx);
+                    state.write(Entry::Unparked(first));
                 }
                 state.write(Entry::RunRemoved(first, count));
             }
             Outcome::Nack(failure) => {
                 state.progress.totals.nacked += u64::from(count);
+                // A worker that chooses the delay handles the cause itself.
+                if failure.class == ErrorClass::Transient && failure.delay_ms.is_none() {
+                    state.outage.on_failed(first..self.run.end(first), cx);
+                }
                 let error = prefix(&failure.error, ERROR_BYTES_MAX).into();
                 self.fail(Failure { error, ..*failure }, state, cx);
             }
             Outcome::Extend(_) => self.set_phase(Phase::Leased(self.lease), state),
-            Outcome::Return if self.run.is_parked => state.write(Entry::RunRemoved(first, count)),
-            Outcome::Return => self.set_phase(Phase::Pending, state),
+            Outcome::Return => {
+                recall(self.run.key, first + 1, state);
+                self.give_back(state);
+            }
         }
     }
 }
 
-/// Applies settlements in order. HTTP has one for each message, so consecutive ones are merged.
+/// Takes back the leased messages of `key` from `offset` (invariant 2).
+fn recall(key: KeyHash, offset: u64, state: &mut State) {
+    let rest = state.window.leased_from(key, offset);
+    for held in Vec::from_iter(rest.map(Held::new)) {
+        held.give_back(state);
+        record(&held, SettlementKind::Recall, offset, state);
+    }
+}
+
+/// Applies settlements in offset order, and returns their results in the given order. HTTP has one for each message, so
+/// consecutive ones are merged.
 pub(super) fn settle_all(
     settlements: &[Settlement],
     state: &mut State,
     copies: &mut Copies,
     cx: &mut ShareContext,
 ) -> Vec<Result<Settled, Rejection>> {
-    let continues = |a: &Settlement, b: &Settlement| {
+    let continues = |a: &usize, b: &usize| {
+        let [a, b] = [a, b].map(|index| &settlements[*index]);
         (a.count, b.count) == (1, 1)
             && a.first.0.checked_add(1) == Some(b.first.0)
             && a.holder == b.holder
             && a.outcome == b.outcome
     };
-    let mut results = Vec::with_capacity(settlements.len());
-    for group in settlements.chunk_by(continues) {
+    let mut order = Vec::from_iter(0..settlements.len());
+    order.sort_by_key(|index| settlements[*index].first);
+    let mut results = vec![Ok(Settled::Applied); settlements.len()];
+    for group in order.chunk_by(continues) {
         if group.len() > 1
             && let merged = (Settlement {
                 count: group.len() as u32,
-                ..group[0].clone()
+                ..settlements[group[0]].clone()
             })
             && find_held(&merged, None, state).is_ok()
             && settle(&merged, state, copies, cx).is_ok()
         {
-            results.extend(group.iter().map(|_| Ok(Settled::Applied)));
-        } else {
-            results.extend(
-                group
-                    .iter()
-                    .map(|settlement| settle(settlement, state, copies, cx)),
-            );
+            continue;
+        }
+        for &index in group {
+            results[index] = settle(&settlements[index], state, copies, cx);
         }
     }
     results
@@ -143,7 +207,21 @@ fn settle(
         held.iter_mut()
             .try_for_each(|part| extend(&mut part.lease, duration_ms, cx))?;
     }
+    let overtakes = |part: &Held| {
+        let oldest = state.window.outstanding(part.run.key);
+        oldest.is_some_and(|oldest| oldest < settlement.first.0)
+    };
+    if matches!(settlement.outcome, Outcome::Ack | Outcome::Nack(_))
+        && held.iter().any(overtakes)
+        && holds(Rule::RunSettledInOrder)
+    {
+        return Err(Rejection::SettledOutOfOrder);
+    }
     for part in &held {
+        // An earlier part has recalled it.
+        if state.window.leased_at(part.first).is_none() {
+            continue;
+        }
         part.settle(&settlement.outcome, state, copies, cx);
         if let Some(kind) = kind {
             record(part, kind, settlement.first.0, state);
@@ -229,7 +307,7 @@ fn find_held(
             });
             offset += count;
         } else if let Some(range) = state.recent.find(settlement.holder, offset)
-            && Some(range.kind) == kind
+            && is_repeated(range.kind, kind)
         {
             // A session may hold later offsets of that range again.
             let next_run = state.window.next(offset + 1).map_or(u64::MAX, |run| run.0);
@@ -239,6 +317,19 @@ fn find_held(
         }
     }
     Ok(held)
+}
+
+/// Whether a settlement of `kind` asks for what has already happened.
+fn is_repeated(earlier: SettlementKind, kind: Option<SettlementKind>) -> bool {
+    match kind {
+        // A Kafka worker must settle every message, also the rest of a failed run.
+        Some(SettlementKind::Release | SettlementKind::Return)
+            if earlier == SettlementKind::Recall =>
+        {
+            true
+        }
+        kind => kind == Some(earlier),
+    }
 }
 
 /// An extension is granted in full or not at all, because the worker relies on the new deadline.
@@ -283,8 +374,13 @@ pub(super) fn end_session(
         .window
         .leased()
         .filter(|leased| leased.lease.session == Some(session));
-    for held in Vec::from_iter(leased.map(Held::new)) {
-        held.expire("the share session ended", Some(0), state, cx);
+    let mut all = Vec::from_iter(leased.map(Held::new));
+    all.sort_unstable_by_key(|held| held.first);
+    for held in all {
+        // The first message of its run has recalled it otherwise.
+        if state.window.leased_at(held.first).is_some() {
+            held.expire("the share session ended", Some(0), state, cx);
+        }
     }
 }
 

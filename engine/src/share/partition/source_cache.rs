@@ -9,6 +9,7 @@ use core::ops::Range;
 
 use super::source_batch::SourceBatch;
 use super::window::Window;
+use crate::share::Message;
 
 /// The batches of one read. They share a buffer, and are therefore released together.
 #[derive(Debug, Default)]
@@ -32,6 +33,8 @@ pub(super) enum Lookup<'a> {
 pub(super) struct SourceCache {
     extents: BTreeMap<u64, Extent>,
     bytes: usize,
+    /// The number of offsets in the extents.
+    offsets: u64,
     /// The log start offset of the source, as of the latest read.
     pub log_start: u64,
 }
@@ -39,6 +42,22 @@ pub(super) struct SourceCache {
 impl SourceCache {
     pub fn memory_bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The memory that this many offsets would take, if they are like the buffered ones.
+    pub fn estimate_bytes(&self, offsets: u64) -> usize {
+        let bytes = (self.bytes as u128 * u128::from(offsets)).checked_div(self.offsets.into());
+        usize::try_from(bytes.unwrap_or(0)).unwrap_or(usize::MAX)
+    }
+
+    /// The message at `offset`, if it is buffered.
+    pub fn message(&self, offset: u64) -> Option<Message> {
+        let Lookup::Batch(batch) = self.lookup(offset) else {
+            return None;
+        };
+        // If compaction removed the record before the batch was read, this is a later one.
+        let next = batch.messages(offset).next();
+        next.filter(|message| message.offset.0 == offset)
     }
 
     fn extent(&self, offset: u64) -> Option<&Extent> {
@@ -85,15 +104,23 @@ impl SourceCache {
         offsets.start = offsets.start.max(self.log_start.min(requested));
         if offsets.contains(&requested) {
             self.bytes += extent.bytes;
+            self.offsets += offsets.end - offsets.start;
             self.extents.insert(offsets.start, extent);
         }
     }
 
     pub fn release_below(&mut self, offset: u64) {
-        while let Some(first) = self.extents.first_entry()
-            && first.get().offsets.end <= offset
+        while let Some((&start, first)) = self.extents.first_key_value()
+            && first.offsets.end <= offset
         {
-            self.bytes -= first.remove().bytes;
+            self.remove(start);
+        }
+    }
+
+    fn remove(&mut self, start: u64) {
+        if let Some(extent) = self.extents.remove(&start) {
+            self.bytes -= extent.bytes;
+            self.offsets -= extent.offsets.end - extent.offsets.start;
         }
     }
 
@@ -113,19 +140,23 @@ impl SourceCache {
                     .any(|offset| extent.offsets.contains(offset))
             })
             .map(|extent| {
-                (
-                    window.overlap(&extent.offsets).is_some(),
-                    Reverse(extent.offsets.start),
-                )
+                let Range { start, end } = extent.offsets;
+                // A pending message is certainly needed again, and a leased one only if it fails.
+                let has_pending = window.next_pending(start).is_some_and(|next| next < end);
+                let has_any = window.overlap(&extent.offsets).is_some();
+                (has_pending, has_any, Reverse(start))
             })
             .collect();
         candidates.sort_unstable();
-        for (_, Reverse(start)) in candidates {
+        for (has_pending, _, Reverse(start)) in candidates {
             // Evicting more than necessary amortizes the sort.
-            if self.bytes > bytes_max / 4 * 3
-                && let Some(extent) = self.extents.remove(&start)
-            {
-                self.bytes -= extent.bytes;
+            let target = if has_pending {
+                bytes_max
+            } else {
+                bytes_max / 4 * 3
+            };
+            if self.bytes > target {
+                self.remove(start);
             }
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! The content of a leased message is only in the source and in the buffers, which a failover loses. Once the
 //! source has deleted it, or compaction may remove it, the message is copied into the retry log. It is then
-//! in the same state as a leased delayed message. A new leader has empty buffers, so it reads and copies all messages whose
+//! in the same state as a leased message of a lane. A new leader has empty buffers, so it reads and copies all messages whose
 //! leases it has inherited.
 //!
 //! Invariant 1: a copy changes neither the lease nor the order of its key.
@@ -36,6 +36,8 @@ pub(super) struct SourceWatch {
     source: PartitionId,
     checked_at: Monotonic,
     is_querying: bool,
+    /// The end of the records that the group may read, as of the latest check.
+    end: u64,
     /// The offsets whose leased messages remain to be copied.
     endangered: Range<u64>,
     /// The offsets at which messages of inherited leases remain to be copied.
@@ -54,6 +56,7 @@ impl SourceWatch {
             source,
             checked_at: now,
             is_querying: false,
+            end: 0,
             endangered: 0..0,
             inherited: 0..0,
             last_inherited: 0,
@@ -67,6 +70,11 @@ impl SourceWatch {
             self.inherited = 0..state.window.end();
             self.last_inherited = state.progress.last_lease;
         }
+    }
+
+    /// Whether the source had records at or after `offset` at the latest check.
+    pub fn has_records_from(&self, offset: u64) -> bool {
+        offset < self.end
     }
 
     /// The source offset whose content a copy waits for.
@@ -109,6 +117,10 @@ impl SourceWatch {
             && holds(Rule::IdleExpiryCounted)
         {
             source.log_start = source.log_start.max(described.log_start_offset.0);
+            self.end = match described.last_stable_offset {
+                Some(stable) if !cx.policy.isolation.is_uncommitted() => stable.0,
+                _ => described.high_watermark.0,
+            };
         }
         if self.endangered.is_empty()
             && holds(Rule::LeasedMessageCopied)
@@ -154,12 +166,10 @@ impl SourceWatch {
             budget.spend_row(0);
             if offset < self.endangered.end
                 && is_worth_copying(&run, cx)
-                && let Lookup::Batch(batch) = source.lookup(offset)
-                && let Some(message) = batch.messages(offset).next()
+                && matches!(source.lookup(offset), Lookup::Batch(_))
             {
                 self.endangered.start = offset + 1;
-                // If compaction removed the record before the batch was read, this is a later one.
-                if message.offset.0 == offset {
+                if let Some(message) = source.message(offset) {
                     copy(message, run, state, budget, cx);
                 }
             }
@@ -195,9 +205,8 @@ impl SourceWatch {
                     return;
                 }
                 Lookup::Gap(next) | Lookup::Deleted(next) => next.min(end),
-                Lookup::Batch(batch) => {
-                    let next = batch.messages(offset).next();
-                    if let Some(message) = next.filter(|message| message.offset.0 == offset) {
+                Lookup::Batch(_) => {
+                    if let Some(message) = source.message(offset) {
                         copy(message, run, state, budget, cx);
                     }
                     offset + 1
@@ -219,7 +228,7 @@ fn copy(message: Message, run: Run, state: &mut State, budget: &mut Budget, cx: 
     }
     let offset = message.offset.0;
     budget.spend(message.bytes());
-    state.write(Entry::Parked(run.key, Reason::Delayed, 0, message));
+    state.write(Entry::Parked(run.key, Reason::Waiting, 0, message));
     let copied = Run {
         count: 1,
         message_bytes: 0,

@@ -4,37 +4,56 @@
 //! 1. Rows change only in [`State::apply`], both on the leader and in a replay. `progress` is changed
 //!    directly, and logged at the end of each batch.
 //! 2. A batch ends only between transitions, so every prefix of the log is a consistent state.
-//! 3. An unfinished message below the frontier is in the window, parked, or in the backlog of its key.
+//! 3. An unfinished message below the frontier is in the window, parked, or in the lane of its key.
 //! 4. An ordered message is ready only if it is the oldest unfinished message of its key, no
 //!    message of that key is outstanding, and the key is not held.
 //! 5. A tombstone that a reset has kept is ready only after the frontier has passed it again.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::vec::Vec;
 use core::ops::Range;
 
-use super::backlogs::Backlogs;
 use super::dead_letters::DeadLetters;
-use super::entry::{Entry, KeyHash, Progress, Reason};
+use super::entry::{Chunk, CopyRef, Entry, KeyHash, ParkedMessage, Progress, Reason};
 use super::held_keys::HeldKeys;
 use super::journal::Journal;
+use super::lanes::Lanes;
 use super::losses::Losses;
-use super::parked::{CopyRef, Parked, ParkedMessage};
+use super::outage::Outage;
+use super::parked::Parked;
 use super::recent::RecentSettlements;
 use super::window::Window;
 use crate::invariants::Checker;
 use crate::mutations::{Rule, holds};
-use crate::share::{ShareContext, ShareEffect, ShareSettings};
+use crate::share::{Message, ShareContext, ShareEffect, ShareSettings};
 
 /// Copies are uncompressed and per group, so they can far exceed the published size. A tenant over its
 /// quota of stored bytes therefore receives new messages only while a retry log has less than this.
 const OVER_QUOTA_COPY_BYTES_MAX: u64 = 1 << 20;
+
+/// The estimated size of the entry that ends a batch.
+const PROGRESS_BYTES: usize = 64;
+
+/// The next row that a purge examines.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum PurgeCursor {
+    Window(u64),
+    Parked(u64),
+    Lanes(KeyHash, u64),
+}
+
+impl Default for PurgeCursor {
+    fn default() -> Self {
+        Self::Window(0)
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub progress: Progress,
     pub window: Window,
     pub parked: Parked,
-    pub backlogs: Backlogs,
+    pub lanes: Lanes,
     pub held_keys: HeldKeys,
     pub recent: RecentSettlements,
     pub dead_letters: DeadLetters,
@@ -47,10 +66,20 @@ pub(super) struct State {
     pub has_leased_suspects: bool,
     /// The latest messages that expired at known offsets. They are not logged.
     pub expired: Losses,
+    /// Whether a pending message may have become [stopped](Self::is_stopped) since the latest sweep. It is not logged.
+    pub has_stopped_messages: bool,
+    /// For each key whose run has expired, the offset of the run's last message. They are not logged.
+    pub expired_runs: BTreeMap<KeyHash, u64>,
+    /// It is not logged.
+    pub outage: Outage,
+    /// It is not logged, so a new leader starts again.
+    pub purge_cursor: PurgeCursor,
+    /// The lowest log offset that the latest complete snapshot needs.
+    pub retained_from: u64,
+    /// The same for the snapshot in progress.
+    snapshot_floor: Option<u64>,
     logged_progress: Progress,
     settlements_max: usize,
-    /// A backlog is rescanned once its key has at most this many pending messages.
-    rescan_threshold: usize,
 }
 
 impl State {
@@ -63,7 +92,7 @@ impl State {
             logged_progress: progress.clone(),
             progress,
             settlements_max: settings.recent_settlements_max,
-            rescan_threshold: settings.key_queue_max / 4,
+            lanes: Lanes::new(settings.small_chunk_bytes()),
             ..Self::default()
         }
     }
@@ -72,7 +101,7 @@ impl State {
     pub fn message_memory_bytes(&self) -> usize {
         self.window.memory_bytes()
             + self.parked.memory_bytes()
-            + self.backlogs.memory_bytes()
+            + self.lanes.memory_bytes()
             + self.held_keys.memory_bytes()
             + self.dead_letters.memory_bytes()
     }
@@ -81,36 +110,63 @@ impl State {
         self.message_memory_bytes() + self.recent.memory_bytes() + self.reported.len() * 16
     }
 
-    /// The size of the messages that are stored in the retry log.
+    /// The size of the failed and delayed messages that are stored in the retry log.
     pub fn copy_bytes(&self) -> u64 {
-        self.parked.copy_bytes() + self.dead_letters.copy_bytes()
+        self.parked.copy_bytes() - self.parked.waiting_bytes() + self.dead_letters.copy_bytes()
+    }
+
+    /// The size of the other messages that are stored in the retry log.
+    pub fn lane_bytes(&self) -> u64 {
+        self.lanes.bytes() + self.parked.waiting_bytes()
+    }
+
+    /// The size of all messages that are stored in the retry log.
+    pub fn live_bytes(&self) -> u64 {
+        self.copy_bytes() + self.lane_bytes()
     }
 
     /// The lowest key above `after` that has an unfinished message.
     pub fn next_key(&self, after: KeyHash) -> Option<KeyHash> {
-        let backlog = self.backlogs.next(KeyHash(after.0.checked_add(1)?));
         let keys = [
             self.window.next_key(after),
             self.parked.next_key(after),
-            backlog.map(|(key, _)| key),
+            self.lanes.next_key(after),
         ];
         keys.into_iter().flatten().min()
     }
 
-    /// The offset of the oldest unfinished message of an ordered key. For a backlog, it is a lower bound.
+    /// The offset of the oldest unfinished message of an ordered key.
     pub fn oldest_of(&self, key: KeyHash) -> Option<u64> {
         let offsets = [
             self.window.outstanding(key),
             self.window.queue(key).next(),
             self.parked.first_of(key),
-            self.backlogs.get(key).map(|backlog| backlog.cursor),
+            self.lanes.get(key).map(|lane| lane.first),
         ];
         offsets.into_iter().flatten().min()
     }
 
-    /// Whether the message of `key` at `offset` waits for a parked message or for an earlier partition.
-    pub fn is_blocked(&self, key: KeyHash, offset: u64) -> bool {
-        self.parked.blocks(key, offset) || self.held_keys.blocks(key, offset)
+    /// Whether `key` has an unfinished message after `offset` that is not leased.
+    pub fn has_successor(&self, key: KeyHash, offset: u64) -> bool {
+        self.window.queue_after(key, offset).next().is_some()
+            || self.parked.successors(key, offset).next().is_some()
+            || self.lanes.get(key).is_some_and(|lane| lane.last > offset)
+    }
+
+    /// The offset from which the messages of `key` wait for more than their turn: for a failed, delayed or lost message, or
+    /// for an earlier partition.
+    fn stopped_from(&self, key: KeyHash) -> Option<u64> {
+        let blocker = self.parked.first_of(key).filter(|first| {
+            let parked = self.parked.get(*first);
+            parked.is_some_and(|parked| parked.reason != Reason::Waiting)
+        });
+        let held = self.held_keys.get(key).map(|held| held.offset.0);
+        blocker.map(|first| first + 1).into_iter().chain(held).min()
+    }
+
+    /// Whether the message of `key` at `offset` waits for more than its turn.
+    pub fn is_stopped(&self, key: KeyHash, offset: u64) -> bool {
+        self.stopped_from(key).is_some_and(|from| from <= offset)
     }
 
     /// Whether the message at `offset` is a tombstone that must wait (invariant 5).
@@ -120,9 +176,11 @@ impl State {
 
     /// Whether a limit forbids taking on new messages.
     pub fn is_full(&self, cx: &ShareContext) -> bool {
+        // Of the messages that wait for their key, only the next one can fail.
+        let waiting_keys = self.lanes.len() + self.parked.waiting_ready();
+        let parked = self.parked.len() - self.parked.count(Reason::Waiting) as usize + waiting_keys;
         self.message_memory_bytes() > cx.memory_bytes_max
-            || (self.parked.len() + self.backlogs.len() >= cx.settings.parked_max
-                && holds(Rule::ParkedLimit))
+            || (parked >= cx.settings.parked_max && holds(Rule::ParkedLimit))
             || self.dead_letters.len() >= cx.settings.dead_letters_pending_max
             || self.exceeds_quota(cx)
     }
@@ -137,6 +195,53 @@ impl State {
     /// Whether the copies in the retry log have reached the size that a tenant over its quota may have.
     pub fn exceeds_quota(&self, cx: &ShareContext) -> bool {
         cx.is_over_quota && self.copy_bytes() >= OVER_QUOTA_COPY_BYTES_MAX
+    }
+
+    /// Whether the tenant's quota of stored bytes allows adding messages to the lanes.
+    pub fn admits_chunks(&self, cx: &ShareContext) -> bool {
+        !cx.is_over_quota || self.lane_bytes() < OVER_QUOTA_COPY_BYTES_MAX
+    }
+
+    /// Ends the open batch before a chunk of `bytes` that fills a batch by itself, so that a read returns nothing else. Must be
+    /// called between transitions.
+    pub fn begin_chunk(&mut self, bytes: usize, cx: &mut ShareContext) {
+        if bytes >= cx.settings.append_bytes {
+            self.flush(cx);
+        }
+    }
+
+    /// Adds messages to the lane of `key`. Their offsets must ascend.
+    pub fn write_chunk(&mut self, key: KeyHash, messages: Vec<Message>) {
+        let (Some(first), Some(last)) = (messages.first(), messages.last()) else {
+            return;
+        };
+        let offset = first.offset.0;
+        let chunk = Chunk {
+            log_offset: self.journal.next_offset,
+            count: u16::try_from(messages.len()).expect("a chunk has too many messages"),
+            bytes: messages.iter().map(Message::bytes).sum::<usize>() as u32,
+            last: last.offset.0,
+            timestamp_ms: first.timestamp_ms.max(0) as u64,
+        };
+        for message in messages {
+            self.write(Entry::InChunk(message));
+        }
+        self.write(Entry::Chunk(key, offset, Some(chunk)));
+    }
+
+    /// Queues `key` for the opening of its next chunk, unless that must wait for more than its turn.
+    pub fn request_chunk(&mut self, key: KeyHash) {
+        match self.lanes.get(key) {
+            Some(lane) if self.is_stopped(key, lane.first) => self.lanes.requests.remove(key),
+            Some(_) => self.lanes.requests.push(key),
+            None => {}
+        }
+    }
+
+    /// Makes the purge examine all rows, because one below its end may be undelivered.
+    pub fn restart_purge(&mut self) {
+        self.progress.is_purging = true;
+        self.purge_cursor = PurgeCursor::default();
     }
 
     /// Logs and applies an entry.
@@ -159,6 +264,8 @@ impl State {
     /// Emits the append for all transitions so far.
     pub fn flush(&mut self, cx: &mut ShareContext) {
         if self.journal.batch_bytes() > 0 || self.progress != self.logged_progress {
+            let batch_bytes = (self.journal.batch_bytes() + PROGRESS_BYTES) as u64;
+            self.progress.log_bytes = self.progress.log_bytes.saturating_add(batch_bytes);
             self.write(Entry::Progress(self.progress.clone()));
             let batch = self.journal.take_batch(cx.now.wall.0);
             cx.effects.extend(batch.map(ShareEffect::Append));
@@ -201,10 +308,7 @@ impl State {
                 self.update(run.key, first, |state| state.window.put(first, run))
             }
             Entry::RunRemoved(first, count) => {
-                let key = self
-                    .window
-                    .find(first)
-                    .map_or(KeyHash::UNORDERED, |(_, run)| run.key);
+                let key = self.window.key_at(first);
                 self.update(key, first, |state| {
                     state.window.remove(first..first + u64::from(count))
                 });
@@ -245,8 +349,17 @@ impl State {
                 self.update(key, offset, |state| state.parked.remove(offset));
             }
             Entry::LastFailure(failure) => self.parked.put_failure(&failure),
-            Entry::Backlog(key, backlog) => {
-                self.update_key(key, |state| state.backlogs.set(key, backlog))
+            Entry::ParkedRow(offset, row) => {
+                if row.reason.has_copy() {
+                    self.retain(row.copy.log_offset);
+                }
+                self.park(offset, row);
+            }
+            Entry::Chunk(key, first, chunk) => {
+                if let Some(chunk) = chunk {
+                    self.retain(chunk.log_offset);
+                }
+                self.update_key(key, |state| state.lanes.set(key, first, chunk))
             }
             Entry::Held(key, held) => self.update_key(key, |state| state.held_keys.set(key, held)),
             Entry::Settled(sequence, range) => {
@@ -258,6 +371,10 @@ impl State {
                     message.offset.0,
                     CopyRef::new(log_offset, &message),
                 );
+            }
+            Entry::DeadLetterRow(sequence, offset, copy) => {
+                self.retain(copy.log_offset);
+                self.dead_letters.put(sequence, offset, copy);
             }
             Entry::Published(sequence) => self.dead_letters.remove_through(sequence),
             Entry::DeadLetterRate(second, count) => self.dead_letters.set_rate(second, count),
@@ -271,14 +388,26 @@ impl State {
                 for (offset, tombstone) in kept {
                     self.parked.put(offset, tombstone);
                 }
-                self.backlogs = Backlogs::default();
+                self.lanes.clear();
+                self.expired_runs.clear();
                 self.held_keys = HeldKeys::default();
                 self.recent = RecentSettlements::default();
             }
-            Entry::Outbox(_)
-            | Entry::Redrive(_)
-            | Entry::SnapshotStart(..)
-            | Entry::SnapshotEnd => {}
+            Entry::SnapshotStart(..) => self.snapshot_floor = Some(log_offset),
+            Entry::SnapshotEnd => {
+                // A replay can begin in the middle of a snapshot.
+                self.retained_from = self.snapshot_floor.take().unwrap_or(self.retained_from);
+            }
+            Entry::Outbox(_) | Entry::Redrive(_) | Entry::InChunk(_) => {}
+        }
+    }
+
+    /// Keeps the snapshot in progress from truncating the copy at `log_offset`.
+    fn retain(&mut self, log_offset: u64) {
+        if let Some(floor) = &mut self.snapshot_floor
+            && holds(Rule::LiveCopyRetained)
+        {
+            *floor = log_offset.min(*floor);
         }
     }
 
@@ -314,11 +443,12 @@ impl State {
             self.window.set_ready(offset, true);
             self.parked.set_ready(offset, true);
         }
-        if let Some(backlog) = self.backlogs.get(key)
-            && !self.is_blocked(key, backlog.cursor)
-            && self.window.queue(key).nth(self.rescan_threshold).is_none()
+        self.request_chunk(key);
+        if !self.has_stopped_messages
+            && let Some(from) = self.stopped_from(key)
         {
-            self.backlogs.request_rescan(key, backlog.cursor);
+            let mut queue = self.window.queue_after(key, from.saturating_sub(1));
+            self.has_stopped_messages = queue.next().is_some() || from == 0;
         }
     }
 
@@ -327,25 +457,34 @@ impl State {
         if self.window.outstanding(key).is_some() {
             return None;
         }
-        let head = self
-            .window
-            .queue(key)
-            .take(1)
-            .chain(self.parked.first_of(key))
-            .min()
-            .filter(|head| !self.held_keys.blocks(key, *head) && !self.awaits_frontier(*head))?;
-        // The backlog may have older messages of the key, which have yet to be read again.
-        self.backlogs
-            .get(key)
-            .is_none_or(|backlog| head < backlog.cursor)
-            .then_some(head)
+        let pending = self.window.queue(key).take(1);
+        let oldest = pending.chain(self.parked.first_of(key)).min()?;
+        self.is_in_turn(key, oldest).then_some(oldest)
+    }
+
+    /// The message of `key` that may be delivered once the one at `offset` is finished.
+    pub fn successor(&self, key: KeyHash, offset: u64) -> Option<u64> {
+        let pending = self.window.queue_after(key, offset).take(1);
+        let next = pending
+            .chain(self.parked.successors(key, offset).take(1))
+            .min()?;
+        self.is_in_turn(key, next).then_some(next)
+    }
+
+    /// Whether the message of `key` at `offset` waits only for earlier messages that are parked or in the window.
+    fn is_in_turn(&self, key: KeyHash, offset: u64) -> bool {
+        let follows_chunk = self.lanes.get(key).is_some_and(|lane| lane.first < offset);
+        let is_blocked = self.held_keys.blocks(key, offset)
+            || self.awaits_frontier(offset)
+            || (follows_chunk && holds(Rule::LaneBlocksKey));
+        !is_blocked
     }
 
     /// Checks each table. A replayed log can violate the invariants that relate them.
     pub fn check_invariants(&self, checker: &mut Checker) {
         self.window.check_invariants(checker);
         self.parked.check_invariants(checker);
-        self.backlogs.check_invariants(checker);
+        self.lanes.check_invariants(checker);
         self.held_keys.check_invariants(checker);
     }
 }

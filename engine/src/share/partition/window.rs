@@ -14,7 +14,7 @@ use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::time::Monotonic;
 
 /// The estimated memory of a run and its index entries.
-const RUN_BYTES: usize = 280;
+const RUN_BYTES: usize = 300;
 
 /// Where the content of a message is read from.
 #[derive(Clone, Copy, Debug)]
@@ -55,9 +55,11 @@ pub(super) struct Window {
     failed_parked: BTreeSet<u64>,
     failed_unparked: BTreeSet<u64>,
     unparked: BTreeSet<u64>,
-    /// The pending messages of each key.
+    /// The pending messages that are ordered.
+    pending: BTreeSet<u64>,
+    /// The same messages by key.
     queues: BTreeSet<(KeyHash, u64)>,
-    /// The leased or failed message of each key.
+    /// The leased or failed messages of each key.
     outstanding: BTreeSet<(KeyHash, u64)>,
     counts: WindowCounts,
 }
@@ -69,6 +71,8 @@ pub(super) struct WindowCounts {
     pub bytes: u64,
     /// Deliveries of parked copies.
     pub parked: u64,
+    /// Those of them that are not first deliveries.
+    pub repeated: u64,
     /// Those of them that are first deliveries of delayed messages.
     pub delayed: u64,
     pub ready: u64,
@@ -128,20 +132,44 @@ impl Window {
     }
 
     /// The runs that can be leased, in delivery order.
-    pub fn ready(&self) -> impl Iterator<Item = (u64, &Run)> {
+    pub fn ready(&self) -> impl DoubleEndedIterator<Item = (u64, &Run)> {
         self.ready.iter().filter_map(|(_, first)| self.find(*first))
+    }
+
+    pub fn is_ready(&self, first: u64) -> bool {
+        let slot = self.runs.get(&first);
+        slot.is_some_and(|slot| slot.position.is_some())
+    }
+
+    /// The key of the message at `offset`, or [`KeyHash::UNORDERED`] if there is none.
+    pub fn key_at(&self, offset: u64) -> KeyHash {
+        self.find(offset)
+            .map_or(KeyHash::UNORDERED, |(_, run)| run.key)
+    }
+
+    /// The first ordered message at or after `offset` that is pending.
+    pub fn next_pending(&self, offset: u64) -> Option<u64> {
+        self.pending.range(offset..).next().copied()
+    }
+
+    /// The number of ordered messages that are pending.
+    pub fn pending_count(&self) -> usize {
+        self.pending.len()
     }
 
     /// The leased runs, by deadline.
     pub fn leased(&self) -> impl Iterator<Item = LeasedRun<'_>> {
-        let runs = self
-            .deadlines
-            .iter()
-            .filter_map(|(_, first)| self.find(*first));
-        runs.filter_map(|(first, run)| match run.phase {
+        let deadlines = self.deadlines.iter();
+        deadlines.filter_map(|(_, first)| self.leased_at(*first))
+    }
+
+    /// The run that contains `offset`, if it is leased.
+    pub fn leased_at(&self, offset: u64) -> Option<LeasedRun<'_>> {
+        let (first, run) = self.find(offset)?;
+        match run.phase {
             Phase::Leased(lease) => Some(LeasedRun { first, run, lease }),
             _ => None,
-        })
+        }
     }
 
     /// The failed runs that have their content in `origin`, by offset.
@@ -180,7 +208,20 @@ impl Window {
             .map(|(_, offset)| *offset)
     }
 
-    /// The offset of the leased or failed message of `key`.
+    /// Like [`Self::queue`], for the messages after `offset`.
+    pub fn queue_after(&self, key: KeyHash, offset: u64) -> impl Iterator<Item = u64> {
+        self.queues
+            .range((key, offset + 1)..=(key, u64::MAX))
+            .map(|(_, later)| *later)
+    }
+
+    /// The leased messages of `key` at or after `offset`.
+    pub fn leased_from(&self, key: KeyHash, offset: u64) -> impl Iterator<Item = LeasedRun<'_>> {
+        let offsets = self.outstanding.range((key, offset)..=(key, u64::MAX));
+        offsets.filter_map(|(_, first)| self.leased_at(*first))
+    }
+
+    /// The offset of the oldest leased or failed message of `key`.
     pub fn outstanding(&self, key: KeyHash) -> Option<u64> {
         let mut offsets = self.outstanding.range((key, 0)..=(key, u64::MAX));
         offsets.next().map(|(_, offset)| *offset)
@@ -305,10 +346,14 @@ impl Window {
         };
         if run.key.is_ordered() {
             update(keys, (run.key, first), is_added);
+            if matches!(run.phase, Phase::Pending) {
+                update(&mut self.pending, first, is_added);
+            }
         }
         if run.is_parked {
             add(&mut counts.parked, 1);
-            add(&mut counts.delayed, u64::from(attempt == 1));
+            add(&mut counts.repeated, u64::from(attempt > 1));
+            add(&mut counts.delayed, u64::from(run.is_delayed));
         } else {
             update(&mut self.unparked, first, is_added);
             add(&mut counts.messages, count);
@@ -365,9 +410,14 @@ impl Window {
             .iter()
             .chain(&self.outstanding)
             .map(|(_, first)| first);
-        let by_offset = [&self.failed_parked, &self.failed_unparked, &self.unparked]
-            .into_iter()
-            .flatten();
+        let by_offset = [
+            &self.failed_parked,
+            &self.failed_unparked,
+            &self.unparked,
+            &self.pending,
+        ]
+        .into_iter()
+        .flatten();
         for first in by_deadline.chain(by_key).chain(by_offset) {
             invariant!(
                 2,
@@ -391,6 +441,7 @@ mod tests {
             message_bytes: 1,
             timestamp_ms: 0,
             is_parked: false,
+            is_delayed: false,
             phase: Phase::Pending,
         };
         let mut window = Window::default();

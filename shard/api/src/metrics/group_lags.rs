@@ -103,6 +103,8 @@ pub(super) struct GroupMetrics {
     pub records: u64,
     /// Those of the records that wait for a redrive or a skip.
     pub paused_records: u64,
+    /// Those of the records that workers could start now.
+    pub ready_records: u64,
     pub bytes: u64,
     pub age_ms: Option<u64>,
     /// Records per second by which the lag shrinks.
@@ -317,6 +319,7 @@ fn topic_series(
                 metrics.records = metrics.records.saturating_add(lag.records(&stats));
                 metrics.paused_records =
                     metrics.paused_records.saturating_add(lag.paused_records());
+                metrics.ready_records = metrics.ready_records.saturating_add(lag.ready_records());
                 metrics.bytes = metrics.bytes.saturating_add(lag.bytes(&stats));
                 let unread_from = lag.first_unread().unwrap_or(stats.high_watermark);
                 series.cursors.extend(lag.cursor().map(|offset| Cursor {

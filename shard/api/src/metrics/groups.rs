@@ -42,6 +42,7 @@ pub(super) struct ShareMetrics {
     events: [u64; EVENTS.len()],
     paused_keys: u64,
     held_keys: u64,
+    lane_bytes: u64,
 }
 
 impl ShareMetrics {
@@ -57,6 +58,7 @@ impl ShareMetrics {
             events: EVENTS.map(|(_, value)| sum(value)),
             paused_keys: sum(|status| status.paused_keys),
             held_keys: sum(|status| status.held_keys),
+            lane_bytes: sum(|status| status.lane_bytes),
         }
     }
 }
@@ -77,6 +79,11 @@ impl Snapshot {
             "corelog_group_lag_records",
             "Records that the group has not finished",
             |metrics| Some(metrics.records),
+        )?;
+        gauge(
+            "corelog_group_ready_records",
+            "Records that workers could start now, without those that are leased, delayed or behind their key",
+            |metrics| Some(metrics.ready_records),
         )?;
         gauge(
             "corelog_group_lag_bytes",
@@ -111,6 +118,11 @@ impl Snapshot {
             "corelog_share_held_keys",
             "Keys of added partitions that wait for their messages in an earlier partition",
             |group| Some(group.share.as_ref()?.held_keys),
+        )?;
+        gauge(
+            "corelog_share_lane_bytes",
+            "Size of the messages that a share group stores because they wait for their key",
+            |group| Some(group.share.as_ref()?.lane_bytes),
         )?;
         out.gauges(
             "corelog_group_committed_offset",

@@ -4,10 +4,7 @@ use super::*;
 
 /// The offset of each listed message, and the number of messages behind it.
 fn listed(world: &mut World) -> Vec<[u64; 2]> {
-    let response = world.handle(ShareAction::ListPaused(Offset(0), 100));
-    let Ok(ShareResponse::ListPaused(keys)) = response else {
-        panic!("{response:?}")
-    };
+    let keys = world.paused();
     keys.iter().map(|key| [key.offset.0, key.waiting]).collect()
 }
 
@@ -52,7 +49,7 @@ fn delayed_message_behind_a_lease_is_neither_listed_nor_skipped() {
 }
 
 #[test]
-fn delayed_messages_in_a_backlog_are_delivered_on_time() {
+fn delayed_messages_in_a_lane_are_delivered_on_time() {
     let mut world = World::new(Contract::PauseKey);
     world.settings.parked_max = 3;
     world.publish_delayed((1..=10).map(|second| ("a".into(), second * 1_000)));
@@ -70,7 +67,7 @@ fn delayed_messages_in_a_backlog_are_delivered_on_time() {
         world.is_congested = true;
         world.settle(&due, Outcome::Ack);
         world.expect([]);
-        assert_eq!(world.status().delayed, 0);
+        assert_eq!(world.status().delayed, u64::from(offset < 9));
         world.is_congested = false;
     }
     assert_eq!(world.status().unfinished, 0);

@@ -137,10 +137,9 @@ fn compaction_skips_only_messages_that_have_no_lease_or_copy() {
 }
 
 #[test]
-fn backlog_of_a_key_ends_when_compaction_has_removed_it() {
+fn queue_of_a_key_ends_when_compaction_has_removed_it() {
     let mut world = World::new(Contract::PauseKey);
     world.enable_compaction();
-    world.settings.key_queue_max = 2;
     world.publish("aaaaaaaa");
     let [first] = world.expect([0]);
     (0..7).for_each(|offset| world.compact(offset));
@@ -154,9 +153,8 @@ fn backlog_of_a_key_ends_when_compaction_has_removed_it() {
 }
 
 #[test]
-fn deleted_backlog_counts_as_lost_if_compaction_is_enabled_later() {
+fn deleted_queue_counts_as_lost_if_compaction_is_enabled_later() {
     let mut world = World::new(Contract::PauseKey);
-    world.settings.key_queue_max = 2;
     world.publish("aaaaaaaabbbbbbbba");
     let [first, other] = world.expect([0, 8]);
     world.source.start = 8;
@@ -250,27 +248,6 @@ fn failure_without_content_is_reported_as_a_loss() {
 }
 
 #[test]
-fn partly_deleted_backlog_is_reported_while_its_key_is_paused() {
-    // The count is exact only if no other key has messages in the retained part.
-    for (keys, counted) in [("aaaaaa", 3), ("aaaa...a", 1)] {
-        let mut world = World::new(Contract::PauseKey);
-        world.publish(keys);
-        world.drain(reject());
-        let unfinished = world.status().unfinished;
-        world.fail_over();
-        world.source.start = 4;
-        world.sleep(5_000);
-        let status = world.status();
-        assert_eq!(status.totals.expired, counted);
-        assert_eq!(status.unfinished, unfinished - counted);
-        world.skip("a").unwrap();
-        world.drain(Outcome::Ack);
-        let status = world.status();
-        assert_eq!((status.totals.expired, status.unfinished), (3, 0));
-    }
-}
-
-#[test]
 fn deleted_messages_are_counted_without_a_fetch() {
     let mut world = World::new(Contract::DeadLetter);
     world.fail_over();
@@ -278,7 +255,7 @@ fn deleted_messages_are_counted_without_a_fetch() {
     world.source.start = 2;
     world.sleep(5_000);
     let status = world.status();
-    assert_eq!((status.read_offset.0, status.totals.expired), (2, 2));
+    assert_eq!((status.read_offset.0, status.totals.expired), (3, 2));
 }
 
 #[test]
@@ -291,6 +268,7 @@ fn tombstone_behind_a_paused_key_does_not_depend_on_the_source() {
     builder.append(1, Some(b"a"), None, &[]).unwrap();
     world.source.append(&builder.build().unwrap());
     world.expect([]);
+    world.sleep(1_000);
     let status = world.status();
     assert_eq!((status.unfinished, status.source_cursor.0), (2, 2));
 }
@@ -307,6 +285,7 @@ fn reset_keeps_a_copied_tombstone_in_its_place() {
         world.source.append(&builder.build().unwrap());
         world.publish("a");
         world.expect([]);
+        world.sleep(1_000);
         (0..removed).for_each(|offset| world.compact(offset));
         world.sleep(world.settings.idle_ms);
         world.handle(ShareAction::ResetShare(Offset(0))).unwrap();

@@ -218,12 +218,16 @@ fn message_that_cannot_be_copied_is_retried_and_then_dead_lettered_without_conte
     world.sleep(LEASE_MS);
     world.fail_over();
     world.sleep(1_000);
+    world.expect([0]);
+    world.sleep(LEASE_MS);
+    world.fail_over();
+    world.sleep(1_000);
     assert!(world.dead_offsets().is_empty());
     // The first fetch reads the content and claims the worker.
     world.expect([]);
     let [retry] = world.expect([0]);
     let bytes = retry.message.value.as_ref().map(Bytes::len);
-    assert_eq!((retry.attempt, bytes), (2, Some(33 << 20)));
+    assert_eq!((retry.attempt, bytes), (3, Some(33 << 20)));
     world.sleep(LEASE_MS);
     let stored = world.dead_letters().remove(0);
     assert_eq!(
@@ -288,6 +292,9 @@ fn delayed_messages_and_paused_keys_take_little_memory() {
         world.publish_delayed(keys.map(|key| (key.to_string(), 1 + key * 7_919 % delayed)));
     }
     world.drain(reject());
+    // Only the monotonic clock advances, so that no message becomes due.
+    world.now.monotonic = world.now.monotonic.plus_ms(1_000);
+    world.sleep(0);
     let status = world.status();
     assert_eq!(
         (

@@ -9,6 +9,9 @@ mod replay;
 mod gaps;
 mod growth;
 mod delays;
+mod lanes;
+mod runs;
+mod outages;
 
 use alloc::vec;
 

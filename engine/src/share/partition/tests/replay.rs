@@ -15,7 +15,7 @@ fn describe(partition: &SharePartition) -> String {
     let State {
         window,
         parked,
-        backlogs,
+        lanes,
         recent,
         dead_letters,
         progress,
@@ -35,8 +35,8 @@ fn describe(partition: &SharePartition) -> String {
             Vec::from_iter(successors(parked.next(0), |message| parked.next(message.0 + 1))),
             Vec::from_iter(parked.due(u64::MAX).chain(parked.redriven())),
             Vec::from_iter(parked.failures_from(0)),
-            Vec::from_iter(successors(backlogs.next(KeyHash(0)), |backlog| backlogs
-                .next(KeyHash(backlog.0.0 + 1)))),
+            Vec::from_iter(lanes.chunks_from(Default::default())),
+            BTreeSet::from_iter(parked.waiting().map(|(offset, _)| offset)),
             Vec::from_iter(successors(recent.next(0), |previous| recent.next(previous.0 + 1))),
             (
                 Vec::from_iter(dead_letters.iter_from(0)),
@@ -69,7 +69,8 @@ impl Workload {
         });
         world.settings = ShareSettings {
             window_messages_max: rng.pick(&[1, 8, 1_000]),
-            key_queue_max: rng.pick(&[1, 4]),
+            chunk_bytes: rng.pick(&[1, 1_000, 10_000]),
+            outage_failures: 3,
             ready_messages: rng.pick(&[1, 100]),
             parked_max: rng.pick(&[1, 10, 1_000, 1_000]),
             dead_letters_pending_max: rng.pick(&[1, 100]),
@@ -86,6 +87,8 @@ impl Workload {
         };
         world.memory_bytes_max = rng.pick(&[0, 5_000, 1 << 20, 1 << 20]);
         world.request.bytes_max = rng.pick(&[150, 1 << 20]);
+        world.policy.waits_at_gap = rng.one_in(2);
+        world.policy.outage_ms_max = rng.pick(&[0, 5_000]);
         world.fail_over();
         Self {
             world,
@@ -125,6 +128,10 @@ impl Workload {
                 world.source.start += rng
                     .skewed(world.source.end - world.source.start)
                     .min(world.source.end - world.source.start)
+            }
+            64 if self.has_retention && rng.one_in(4) => {
+                let purge = ShareAction::Purge(Offset(world.source.start));
+                world.handle(purge).unwrap();
             }
             62 => world.is_congested = rng.one_in(4),
             63 => world.run(),
@@ -206,15 +213,17 @@ impl Workload {
         let paused = admin::list_paused(
             &self.world.partition.as_ref().unwrap().state,
             Offset::ZERO,
-            1,
+            3,
             self.world.now.wall.0,
-        )
-        .pop();
+        );
+        let paused = (!paused.is_empty())
+            .then(|| paused[self.rng.below(paused.len() as u64) as usize].clone());
         if let Some(paused) = paused
             && self
                 .world
-                .handle(ShareAction::Skip(paused.key, None))
+                .handle(ShareAction::Skip(paused.key, Some(paused.offset)))
                 .is_ok()
+            && paused.lost == 0
         {
             assert!(self.unfinished.remove(&paused.offset.0));
         }
@@ -224,7 +233,10 @@ impl Workload {
     fn check_replay(&mut self, before: Range<usize>) {
         let world = &self.world;
         let after = self.world.retained_batches();
-        let start = after.start.saturating_sub(self.rng.pick(&[0, 0, 1, 7, 30]));
+        let replayed = self.world.replayed_batches();
+        let start = replayed
+            .start
+            .saturating_sub(self.rng.pick(&[0, 0, 1, 7, 30]));
         assert_eq!(
             describe(&world.load(start..after.end).unwrap()),
             describe(world.partition.as_ref().unwrap())

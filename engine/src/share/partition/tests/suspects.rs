@@ -11,6 +11,12 @@ fn expire(world: &mut World) {
     world.sleep(world.policy.backoff_max_ms);
 }
 
+/// Lets the first lease of all messages expire, after which they are not yet suspects.
+fn expire_once(world: &mut World) {
+    assert!(!world.fetch(1_000).is_empty());
+    expire(world);
+}
+
 fn reserve(world: &mut World, topic: u8, worker: Option<WorkerId>) -> WorkerState {
     reserve_with_id(world, topic, worker).0
 }
@@ -37,6 +43,7 @@ fn with_suspect(other_logs: i32) -> World {
     world.recipient.worker = Some(WORKER);
     world.policy.attempts_max = 1;
     world.publish("a");
+    expire_once(&mut world);
     world.expect([0]);
     expire(&mut world);
     world.expect([]);
@@ -76,11 +83,25 @@ fn idle(log: u32) -> Option<ShareResponse> {
 }
 
 #[test]
+fn first_expiry_is_retried_like_any_failure() {
+    let mut world = World::new(Contract::PauseKey);
+    world.recipient.worker = Some(WORKER);
+    world.publish("abc");
+    expire_once(&mut world);
+    assert_eq!(
+        world.expect([0, 1, 2]).map(|delivery| delivery.attempt),
+        [2; 3]
+    );
+}
+
+#[test]
 fn expired_batch_is_retried_in_parts_between_new_messages() {
     let mut world = World::new(Contract::DeadLetter);
     world.publish(&".".repeat(500));
-    assert_eq!(world.fetch(500).len(), 500);
-    expire(&mut world);
+    for _ in 0..2 {
+        assert_eq!(world.fetch(500).len(), 500);
+        expire(&mut world);
+    }
     world.publish(&".".repeat(5_000));
     let mut attempts = Vec::new();
     while let held @ [first, ..] = &world.fetch(500)[..] {
@@ -88,14 +109,14 @@ fn expired_batch_is_retried_in_parts_between_new_messages() {
         world.settle(held, Outcome::Ack);
     }
     assert_eq!(world.status().totals.acked, 5_500);
-    assert_eq!(attempts[..4], [2, 1, 2, 1]);
-    assert_eq!(attempts.iter().filter(|attempt| **attempt == 2).count(), 8);
+    assert_eq!(attempts[..4], [3, 1, 3, 1]);
+    assert_eq!(attempts.iter().filter(|attempt| **attempt == 3).count(), 8);
 }
 
 #[test]
 fn poison_message_in_a_large_batch_costs_few_crashes() {
     for (worker, attempts_max, expected) in
-        [(None, 1, 4), (Some(WORKER), 1, 4), (Some(WORKER), 5, 5)]
+        [(None, 1, 5), (Some(WORKER), 1, 5), (Some(WORKER), 6, 6)]
     {
         let mut world = World::new(Contract::DeadLetter);
         world.recipient.worker = worker;
@@ -137,6 +158,7 @@ fn suspect_is_the_only_message_of_its_worker() {
     world.recipient.worker = Some(WORKER);
     world.policy.attempts_max = 1;
     world.publish("a");
+    expire_once(&mut world);
     world.expect([0]);
     world.sleep(LEASE_MS - 1);
     world.publish("b");
@@ -165,6 +187,7 @@ fn partition_that_pauses_releases_its_claimed_worker() {
     world.recipient.worker = Some(WORKER);
     world.policy.dead_letters_per_minute_max = Some(1);
     world.publish("a");
+    expire_once(&mut world);
     world.expect([0]);
     world.sleep(LEASE_MS - 1);
     world.publish("b");
@@ -256,7 +279,7 @@ fn expiry_counts_only_if_every_log_kept_its_reservation() {
         });
         world.sleep(3_000);
         assert_eq!(world.dead_offsets().len(), dead_letters, "{response:?}");
-        assert_eq!(world.status().totals.leases_expired, 2);
+        assert_eq!(world.status().totals.leases_expired, 3);
     }
 }
 
@@ -326,7 +349,7 @@ fn returned_suspect_needs_no_new_reservations() {
     respond_all(&mut world, idle);
     let suspect = world.expect([0]);
     world.settle(&suspect, Outcome::Return);
-    assert_eq!(world.expect([0])[0].attempt, 2);
+    assert_eq!(world.expect([0])[0].attempt, 3);
     assert_eq!(respond_all(&mut world, idle), 0);
 }
 
@@ -337,6 +360,7 @@ fn log_sends_no_reservations_until_it_may_claim_the_worker() {
     world.recipient.worker = Some(WORKER);
     world.policy.attempts_max = 1;
     world.publish("a");
+    expire_once(&mut world);
     world.expect([0]);
     expire(&mut world);
     for _ in 0..5 {

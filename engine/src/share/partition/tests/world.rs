@@ -138,6 +138,10 @@ pub struct World {
     pub publish_error: Option<Rejection>,
     pub calls: Vec<(CallToken, PartitionId, ShareCall)>,
     pub peak_memory_bytes: usize,
+    /// The size of the values that are published, if it is above eight bytes.
+    pub value_bytes: usize,
+    /// The size of the batches that reads of the source and of the retry log have returned.
+    pub read_bytes: usize,
     pub log_id: PartitionId,
     snapshots: Snapshots,
     /// Whether the next part of a snapshot can be written.
@@ -208,6 +212,8 @@ impl World {
             publish_error: None,
             calls: Vec::new(),
             peak_memory_bytes: 0,
+            value_bytes: 0,
+            read_bytes: 0,
             checks: CheckSchedule::default(),
             log_id: PartitionId {
                 topic: image.topic_named("default", "retries").unwrap().id,
@@ -318,9 +324,16 @@ impl World {
         self.log.index_of(self.log.start)..self.log.batches.len()
     }
 
+    /// The batches that a new leader replays.
+    pub fn replayed_batches(&self) -> Range<usize> {
+        let last = self.log.batches.last();
+        let start = last.map_or(0, |last| SharePartition::replay_start(&last.1).unwrap().0);
+        self.log.index_of(start.max(self.log.start))..self.log.batches.len()
+    }
+
     pub fn fail_over(&mut self) {
         self.calls.clear();
-        let (partition, snapshots) = self.replay(self.retained_batches()).unwrap();
+        let (partition, snapshots) = self.replay(self.replayed_batches()).unwrap();
         self.partition = Some(partition);
         self.snapshots = snapshots;
     }
@@ -377,7 +390,7 @@ impl World {
             self.has_snapshot_work = progress == Progress::Written;
         }
         if let Some(start) = self.snapshots.take_truncation(Offset(self.log.end)) {
-            self.log.start = self.log.start.max(start.0);
+            self.log.start = self.log.start.max(start.min(partition.retained_from()).0);
         }
     }
 
@@ -435,6 +448,11 @@ impl World {
             for (token, target, request) in mem::take(&mut self.calls) {
                 match self.execute(target, &request) {
                     Some(result) => {
+                        if let Ok(CallResponse::Fetched(parts)) = &result {
+                            let batches =
+                                parts[0].result.iter().flat_map(|fetched| &fetched.batches);
+                            self.read_bytes += batches.map(Bytes::len).sum::<usize>();
+                        }
                         self.call(|partition, cx| partition.on_response(token, result, cx));
                         is_busy = true;
                     }
@@ -474,13 +492,10 @@ impl World {
                 value: Some(due.as_bytes()),
             });
             let key = (key != ".").then_some(key.as_bytes());
+            let mut value = offset.to_be_bytes().to_vec();
+            value.resize(self.value_bytes.max(value.len()), 0);
             builder
-                .append(
-                    self.now.wall.0 as i64,
-                    key,
-                    Some(&offset.to_be_bytes()),
-                    header.as_slice(),
-                )
+                .append(self.now.wall.0 as i64, key, Some(&value), header.as_slice())
                 .unwrap();
         }
         self.source.append(&builder.build().unwrap());
@@ -641,6 +656,21 @@ impl World {
             .iter()
             .map(|dead_letter| dead_letter.message.offset.0)
             .collect()
+    }
+
+    /// The entries of the list of paused keys.
+    pub fn paused(&mut self) -> Vec<crate::share::PausedKey> {
+        match self.handle(ShareAction::ListPaused(Offset(0), 100)) {
+            Ok(ShareResponse::ListPaused(keys)) => keys,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub fn describe(&mut self) -> ShareStatus {
+        match self.handle(ShareAction::DescribeShare) {
+            Ok(ShareResponse::DescribeShare(status)) => status,
+            other => panic!("{other:?}"),
+        }
     }
 
     pub fn status(&self) -> ShareStatus {

@@ -1,10 +1,11 @@
 //! Lookups of partitions, and operations on their leaders.
 
 use corelog_engine::catalog::{TopicRef, resolve_partition};
-use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::operation::{DescribePartition, PartitionOperation};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::request::{PartitionDescription, Request};
+use corelog_engine::request::{PartitionDescription, Request, Response};
+use corelog_engine::share::ShareAction;
 use corelog_engine::tenant::TopicAccess;
 
 use crate::service::Service;
@@ -83,8 +84,18 @@ impl Partitions<'_> {
                 format_args!("partition {topic}-{index} before {before}"),
             )
         });
+        let purge = deletion.map(|deletion| (self.service.across_cluster(), deletion));
         async move {
-            let response = sent?.await;
+            let mut response = sent?.await;
+            if let Some((service, (id, before))) = purge
+                && let Ok(Response::RecordsDeleted(log_start)) = response
+            {
+                // Retention may have deleted more than was asked for, and that remains a loss.
+                let end = log_start.min(before.unwrap_or(log_start));
+                response = Box::pin(purge_share_groups(&service, id, end))
+                    .await
+                    .and(response);
+            }
             if let Some(entry) = entry {
                 entry.finish(response.as_ref().err().copied());
             }
@@ -128,4 +139,24 @@ impl Partitions<'_> {
             fan_out(LEADER_PROBES_MAX, partitions, describe).await;
         }
     }
+}
+
+/// Makes the share groups of `source` drop the messages below `end` that they have buffered or stored.
+async fn purge_share_groups(
+    service: &Service,
+    source: PartitionId,
+    end: Offset,
+) -> Result<(), Rejection> {
+    let logs = service
+        .shard
+        .image(|image| Vec::from_iter(image.share_logs_of(source)));
+    let purge = |log| service.send_as_broker(log, Request::Share(log, ShareAction::Purge(end)));
+    for result in fan_out(IN_FLIGHT_REQUESTS_MAX, logs, purge).await {
+        match result {
+            // The group was deleted meanwhile.
+            Ok(_) | Err(Rejection::UnknownTopicOrPartition) => {}
+            Err(rejection) => return Err(rejection),
+        }
+    }
+    Ok(())
 }

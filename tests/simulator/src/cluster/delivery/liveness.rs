@@ -16,8 +16,10 @@ const POLL_INTERVAL_US: u64 = 500_000;
 fn check_progress(shares: &ShareGroups, observed: &Observed) -> CheckResult {
     // Paused keys and delayed messages can reach a limit, but the backlog of one key must not.
     let is_at_limit = |Observed { status, .. }: &Observed| {
-        status.stall == Some(Stall::StateLimit)
-            && status.paused_keys + status.held_keys + status.delayed > 1
+        let is_full = status.stall == Some(Stall::StateLimit)
+            && status.paused_keys + status.held_keys + status.delayed > 1;
+        // The history does not tell which keys wait behind a gap. The operator skips it in the next phase.
+        is_full || status.gaps > 0
     };
     // A source at its limit has unread messages, which may have any key.
     if is_at_limit(observed) || shares.earlier(observed.log).any(is_at_limit) {

@@ -9,7 +9,7 @@ mod operator;
 mod plan;
 mod workers;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use corelog_engine::ids::{PartitionId, TopicId};
@@ -19,7 +19,7 @@ use corelog_engine::share::{PausedKey, RedriveId, ShareAction, ShareStatus};
 pub use plan::{DeliveryPlan, MessagePlan};
 pub(super) use workers::Worker;
 
-use corelog_delivery_checker::{DeadLetter, History, IDENTITY, Span};
+use corelog_delivery_checker::{DeadLetter, Delivery, History, IDENTITY, Span};
 
 use super::calls::Call;
 use super::clients::Route;
@@ -64,6 +64,8 @@ pub(super) struct ShareGroups {
     log_starts: BTreeMap<PartitionId, u64>,
     /// The number of times that the source topic has grown.
     growths: u64,
+    /// The rest of each run, by the retry log and the index of the delivery that precedes it.
+    runs: BTreeMap<(PartitionId, usize), VecDeque<Delivery>>,
     /// Set when the operator must resume all paused keys.
     is_draining: bool,
 }
@@ -119,6 +121,8 @@ enum Purpose {
     Skip,
     /// The index in `History::resets`.
     Reset(usize),
+    /// The end of the purged offsets.
+    Purge(u64),
     Other,
 }
 
@@ -241,9 +245,9 @@ impl World {
                         self.trace.cover_if(log_start > 0, "replay from a snapshot");
                     }
                     if observed.source == partition {
-                        let is_rescan = fetch.partitions[0].offset < observed.status.read_offset;
+                        let is_repeated = fetch.partitions[0].offset < observed.status.read_offset;
                         self.trace
-                            .cover_if(is_rescan && is_only_log, "source rescan");
+                            .cover_if(is_repeated && is_only_log, "repeated source read");
                         self.trace.cover(if is_local {
                             "local source"
                         } else {

@@ -65,6 +65,12 @@ impl World {
             self.request_deletion(topic);
         } else if is_faulty && group != SHADOW_GROUP && self.rng.one_in(plan.reset_one_in) {
             self.reset_offset(client, log, route);
+        } else if let end @ 1.. = self.shares.logs[&log].history.log_start_offset
+            && is_faulty
+            && self.rng.one_in(10)
+        {
+            let purge = ShareAction::Purge(Offset(end));
+            self.send_action(client, (log, route), purge, Purpose::Purge(end));
         } else if self.rng.one_in(repair_one_in) {
             self.skip_key(client, log, route);
         } else if self.rng.one_in(repair_one_in) {
@@ -300,6 +306,12 @@ impl World {
     /// Skips a key that was recently paused, or the first key in whatever state it is.
     fn skip_key(&mut self, client: usize, log: PartitionId, route: Route) {
         let listed = self.shares.log(log).paused.pop();
+        if let Some(gap) = listed.as_ref().filter(|gap| gap.lost > 0) {
+            self.trace.cover("gap");
+            let action = ShareAction::Skip(gap.key.clone(), Some(gap.offset));
+            self.send_action(client, (log, route), action, Purpose::Skip);
+            return;
+        }
         // About half of the skips name the listed message, which may no longer block its key.
         let expected = listed
             .as_ref()
@@ -441,6 +453,7 @@ impl World {
                     self.trace.reach(Feature::Resets);
                 }
             }
+            (Purpose::Purge(end), Ok(_)) => history.purges.push((span.end_us, *end)),
             (Purpose::Skip, Err(rejection @ (Rejection::NotPaused | Rejection::MessageLeased))) => {
                 self.trace.cover_if(
                     *rejection == Rejection::MessageLeased,
@@ -499,7 +512,7 @@ impl World {
             lag: status.unfinished,
             oldest_timestamp_ms: status.oldest_timestamp_ms,
             paused_keys: status.paused_keys,
-            parked: status.retrying + status.delayed + status.paused_keys,
+            parked: status.retrying + status.delayed + status.paused_keys - status.gaps,
             memory_bytes: if has_redrives { 0 } else { memory_bytes as u64 },
             acked: totals.acked,
             dead_lettered: totals.dead_lettered,
@@ -521,6 +534,9 @@ impl World {
         let has_continued = self.plan.delivery.policy.continues && totals.redriven > 0;
         self.trace
             .cover_if(has_continued, "redrive of a continued key");
+        self.trace.cover_if(status.lane_bytes > 0, "lane");
+        self.trace
+            .cover_if(status.stall == Some(Stall::Outage), "outage");
         self.trace.cover_if(status.held_keys > 0, "held key");
         self.trace.cover_if(totals.expired > 0, "expired message");
         self.trace

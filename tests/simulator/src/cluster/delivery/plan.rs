@@ -134,6 +134,11 @@ impl Plan {
             ("corelog.retry.max.attempts", attempts_max.as_str()),
             ("corelog.retry.backoff.ms", backoff_ms.as_str()),
             ("corelog.retry.deadline.ms", deadline_ms),
+            (
+                "corelog.outage.max.ms",
+                if policy.has_probes { "3000" } else { "0" },
+            ),
+            ("corelog.on_gap", rng.pick(&["wait", "continue"])),
             ("corelog.lease.max.ms", lease_ms_max.as_str()),
             ("corelog.dead_letter.max.per.minute", rate_max),
         ];
@@ -165,6 +170,7 @@ impl DeliveryPlan {
                 attempts_max: rng.pick(&[1, 2, 3, 3]),
                 attempts_added: features.has(Feature::SettingChanges).into(),
                 backoff_ms: rng.pick(&[10, 100, 400]),
+                has_probes: rng.one_in(3),
                 has_deadline: rng.one_in(8),
                 lease_total_ms_max: rng.pick(&[1_000, 60_000]),
                 clock_drift_percent: drifts.max().unwrap_or(0).div_ceil(10_000),
@@ -192,7 +198,8 @@ fn share_settings(rng: &mut Rng) -> ShareSettings {
     ShareSettings {
         memory_bytes: rng.pick(&[32 << 10, 16 << 20]),
         window_messages_max: rng.pick(&[2, 6, 64]),
-        key_queue_max: rng.pick(&[1, 4, 32]),
+        chunk_bytes: rng.pick(&[300, 2 << 10, 64 << 10]),
+        outage_failures: rng.pick(&[2, 4]),
         ready_messages: rng.pick(&[1, 256]),
         parked_max: rng.pick(&[3, 8, 1_000, 1_000]),
         dead_letters_pending_max: rng.pick(&[2, 1_000]),

@@ -1,7 +1,9 @@
 //! Workers of share groups. They fail poison messages, and in the safety phase also crash, stall,
 //! extend leases and replay receipts.
+//!
+//! A worker that leases a run starts each message once its predecessor is acknowledged, and the history has the delivery from then on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use corelog_delivery_checker::{Action, Cause, Delivery, IDENTITY, Order, Reply, Settlement, Span};
 use corelog_engine::ids::{Offset, PartitionId};
@@ -62,6 +64,15 @@ impl Worker {
         if is_current && !matches!(outcome, Outcome::Completed(Ok(_))) {
             self.abandon_session();
         }
+    }
+
+    fn receive(&mut self, held: Held) {
+        // A session cannot refer to its earlier delivery of the same message.
+        self.received.retain(|earlier| {
+            (earlier.log, earlier.offset, earlier.holder) != (held.log, held.offset, held.holder)
+        });
+        self.received.push(held);
+        self.unsettled.push(held);
     }
 
     fn abandon_session(&mut self) {
@@ -187,11 +198,11 @@ impl World {
         let worker = self.worker(client);
         let lease = LeaseRequest {
             messages_extra: if worker.uses_sessions { 2 } else { 0 },
-            run_max: 1,
             session: worker
                 .uses_sessions
                 .then(|| *worker.session.get_or_insert(new_session)),
             is_combined: false,
+            run_max: self.rng.pick(&[1, 2, 20]),
             messages_max: self.rng.pick(&[1, 3, 20]),
             bytes_max: self.rng.pick(&[300, 1 << 20, 1 << 20]),
             lease_ms: if self.in_liveness_phase {
@@ -334,12 +345,44 @@ impl World {
                 let settlement = &mut self.delivery(held).settlements[index];
                 settlement.span.end_us = end_us;
                 settlement.reply = reply;
+                let is_acked = settlement.action == Action::Ack
+                    && matches!(reply, Reply::Applied | Reply::Duplicate);
                 let is_retried = reply == Reply::Unknown && settlement.action != Action::Forge;
                 if is_retried && !self.worker(pending.client).uses_sessions && !self.rng.one_in(4) {
                     self.worker(pending.client).unsettled.push(held);
                 }
+                if is_acked {
+                    self.continue_run(pending.client, held);
+                }
             }
         }
+    }
+
+    /// Starts the message of a run that follows `acked`, if there is one.
+    fn continue_run(&mut self, client: usize, acked: Held) -> Option<()> {
+        let mut run = self.shares.runs.remove(&(acked.log, acked.index))?;
+        let mut delivery = run.pop_front()?;
+        let worker = self.worker(client);
+        if worker.uses_sessions && worker.session.map(Holder::Session) != Some(acked.holder) {
+            return None;
+        }
+        delivery.span.end_us = self.now_us;
+        let history = &mut self.shares.log(acked.log).history;
+        // A worker does not start a message whose lease may have ended. Half of the lease allows for the drift of the clocks.
+        let lease_us = delivery.lease_ms.min(history.policy.lease_total_ms_max) * 1_000;
+        if delivery.span.start_us + lease_us / 2 <= delivery.span.end_us {
+            return None;
+        }
+        let held = Held {
+            offset: delivery.message.offset,
+            index: history.deliveries.len(),
+            ..acked
+        };
+        history.deliveries.push(delivery);
+        self.shares.runs.insert((held.log, held.index), run);
+        self.trace.cover("run");
+        self.worker(client).receive(held);
+        Some(())
     }
 
     /// Derives the reply for one delivery from the reply for a range of `count` offsets.
@@ -391,13 +434,7 @@ impl World {
             return Ok(());
         }
         for held in fetched {
-            // A session cannot refer to its earlier delivery of the same message.
-            worker.received.retain(|earlier| {
-                (earlier.log, earlier.offset, earlier.holder)
-                    != (held.log, held.offset, held.holder)
-            });
-            worker.received.push(held);
-            worker.unsettled.push(held);
+            worker.receive(held);
         }
         if parts.iter().any(|part| part.result.is_err()) {
             worker.abandon_session();
@@ -453,6 +490,8 @@ impl World {
         }
         let history = &mut self.shares.log(log).history;
         let mut held = Vec::new();
+        // For each ordered sequence, the index of its first delivery and the rest of its run.
+        let mut runs: BTreeMap<String, (usize, VecDeque<Delivery>)> = BTreeMap::new();
         for range in &leased.ranges {
             for offset in (range.first.get()..).take(range.count as usize) {
                 let record = records.get(&offset);
@@ -470,21 +509,38 @@ impl World {
                     message.attempt > 1 && offset < history.log_start_offset,
                     "retry after retention",
                 );
-                held.push(Held {
-                    log,
-                    offset,
-                    holder,
-                    index: history.deliveries.len(),
-                });
-                history.deliveries.push(Delivery {
+                let sequence = history
+                    .policy
+                    .sequence(&message.content.key)
+                    .map(str::to_owned);
+                let delivery = Delivery {
                     span,
                     lease_ms: request.lease_ms.into(),
                     message,
                     version: record.and_then(|record| record.version()),
                     settlements: Vec::new(),
+                };
+                let index = history.deliveries.len();
+                if let Some(sequence) = sequence
+                    && request.run_max > 1
+                {
+                    if let Some((_, rest)) = runs.get_mut(&sequence) {
+                        rest.push_back(delivery);
+                        continue;
+                    }
+                    runs.insert(sequence, (index, VecDeque::new()));
+                }
+                held.push(Held {
+                    log,
+                    offset,
+                    holder,
+                    index,
                 });
+                history.deliveries.push(delivery);
             }
         }
+        let runs = runs.into_values().map(|(index, rest)| ((log, index), rest));
+        self.shares.runs.extend(runs);
         Ok(held)
     }
 }

@@ -2,7 +2,8 @@
 
 use corelog_batch::{Codec, HeaderRef, headers};
 use corelog_delivery_checker::{
-    BYSTANDERS, DELAYS, LOSSES, NACKS, STARVATION, SUSPECTS, TOMBSTONES,
+    BYSTANDERS, DELAYS, GAPS, KEY_ORDER, LANES, LOSSES, NACKS, PURGES, STARVATION, SUSPECTS,
+    TOMBSTONES,
 };
 use corelog_engine::batch_validation::{BatchValidator, Progress, PublishRules};
 use corelog_engine::controller::{SubscriptionRequest, TopicDefaults, subscribe};
@@ -71,10 +72,17 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "deletion-behind-retry",
-        description: "a compacted topic deletes a part of the messages that wait for their key",
-        variants: 1,
-        plan: compacted,
+        description: "the messages that wait for their key are deleted, with or without space for their copies, or purged",
+        variants: 3,
+        plan: ordered,
         run: deletion_behind_retry,
+    },
+    Scenario {
+        name: "run-settled-out-of-order",
+        description: "a worker acknowledges the second message of a run, and then fails the first",
+        variants: 1,
+        plan: ordered,
+        run: run_settled_out_of_order,
     },
     Scenario {
         name: "expired-batch",
@@ -118,8 +126,12 @@ fn short_retention() -> Plan {
     plan
 }
 
+fn ordered() -> Plan {
+    standalone(1, &[("corelog.order", "key")])
+}
+
 fn few_parked_messages() -> Plan {
-    let mut plan = standalone(1, &[("corelog.order", "key")]);
+    let mut plan = ordered();
     plan.core.share.parked_max = 8;
     plan
 }
@@ -243,6 +255,16 @@ impl Queue {
         worker: Option<WorkerId>,
         lease_ms: u32,
     ) -> Result<Vec<Receipt>, Violation> {
+        self.lease_runs(world, worker, lease_ms, 1)
+    }
+
+    fn lease_runs(
+        self,
+        world: &mut World,
+        worker: Option<WorkerId>,
+        lease_ms: u32,
+        run_max: u32,
+    ) -> Result<Vec<Receipt>, Violation> {
         let fetch = Request::ShareFetch(ShareFetch {
             logs: vec![self.log],
             lease: Some(LeaseRequest {
@@ -252,7 +274,7 @@ impl Queue {
                 session: None,
                 is_combined: false,
                 messages_extra: 0,
-                run_max: 1,
+                run_max,
             }),
             worker,
             wait_until: Monotonic(500_000),
@@ -283,6 +305,12 @@ impl Queue {
         let receipts = self.lease(world, worker, lease_ms)?;
         world.expect(receipts.len() == 1, "one message is leased")?;
         Ok(receipts[0])
+    }
+
+    /// Lets the first lease of the only message expire, after which it is not yet a suspect.
+    fn expire_once(self, world: &mut World) -> CheckResult {
+        self.lease_one(world, Some(WorkerId(9)), 100)?;
+        world.run_for_ms(1_500)
     }
 
     fn act(self, world: &mut World, action: ShareAction) -> Result<ShareResponse, Violation> {
@@ -496,27 +524,69 @@ fn tombstone_behind_retry(world: &mut World, variant: u64) -> CheckResult {
     })
 }
 
-fn deletion_behind_retry(world: &mut World, _: u64) -> CheckResult {
+fn deletion_behind_retry(world: &mut World, variant: u64) -> CheckResult {
     let queue = set_up(world)?[0];
-    queue.publish(world, "alice", Some("paris"))?;
-    let receipt = queue.lease_one(world, None, LONG_LEASE_MS)?;
-    let result = queue.settle(world, receipt, nack(10_000))?;
-    world.expect(result.is_ok(), "the nack succeeds")?;
-    for city in ["lisbon", "rome", "oslo"] {
+    for city in ["paris", "lisbon", "rome", "oslo"] {
         queue.publish(world, "alice", Some(city))?;
     }
+    let receipt = queue.lease_one(world, None, LONG_LEASE_MS)?;
+    let result = queue.settle(world, receipt, nack(20_000))?;
+    world.expect(result.is_ok(), "the nack succeeds")?;
+    // The group stops reading, so that it sees the next messages only once the disk may be full.
+    world.run_for_ms(6_000)?;
+    queue.publish(world, "alice", Some("bern"))?;
+    queue.publish(world, "alice", Some("riga"))?;
+    let is_full = variant == 1;
+    if is_full {
+        world.broker_mut(BrokerId(1)).has_disk_pressure = true;
+        world.report_disk_level(BrokerId(1), DiskLevel::Full)?;
+    }
     queue.process(world)?;
-    queue.delete_records(world, 3)?;
-    world.run_for_ms(7_000)?;
-    let expired = queue.expired(world)?;
-    ensure(expired == 2, LOSSES, || {
-        format!("{expired} of 2 are counted while the key waits")
-    })?;
-    world.run_for_ms(3_000)?;
+    world.run_for_ms(2_000)?;
+    queue.delete_records(world, 5)?;
+    let is_purged = variant == 2;
+    if is_purged {
+        queue.act(world, ShareAction::Purge(Offset(5)))?;
+    }
+    restart(world)?;
+    world.report_disk_level(BrokerId(1), DiskLevel::Normal)?;
+    world.run_for_ms(15_000)?;
     let delivered = queue.process(world)?.concat();
     let expired = queue.expired(world)?;
-    ensure(delivered == [0, 3] && expired == 2, LOSSES, || {
-        format!("{delivered:?} are delivered, and {expired} are counted")
+    let details = || format!("{delivered:?} are delivered, and {expired} are counted as lost");
+    if is_purged {
+        return ensure(delivered == [0, 5] && expired == 4, PURGES, details);
+    }
+    if !is_full {
+        return ensure(
+            delivered == [0, 1, 2, 3, 4, 5] && expired == 0,
+            LANES,
+            details,
+        );
+    }
+    ensure(delivered == [0, 1, 2, 3] && expired == 1, GAPS, details)?;
+    queue.act(
+        world,
+        ShareAction::Skip(Some(b"alice".to_vec().into()), None),
+    )?;
+    let rest = queue.process(world)?.concat();
+    ensure(rest == [5], LANES, || {
+        format!("{rest:?} are delivered after the skip")
+    })
+}
+
+fn run_settled_out_of_order(world: &mut World, _: u64) -> CheckResult {
+    let queue = set_up(world)?[0];
+    for city in ["paris", "lisbon"] {
+        queue.publish(world, "alice", Some(city))?;
+    }
+    let run = queue.lease_runs(world, None, LONG_LEASE_MS, 2)?;
+    world.expect(run.len() == 2, "a run is leased")?;
+    let second = queue.settle(world, run[1], Outcome::Ack)?;
+    let first = queue.settle(world, run[0], nack(10))?;
+    let delivered = queue.process(world)?.concat();
+    ensure(delivered == [0, 1], KEY_ORDER, || {
+        format!("{second:?} and {first:?}, then {delivered:?} are delivered")
     })
 }
 
@@ -526,13 +596,15 @@ fn expired_batch(world: &mut World, _: u64) -> CheckResult {
     for _ in 0..COUNT {
         queue.publish(world, "old", Some(""))?;
     }
-    let mut leased = 0;
-    while leased < COUNT {
-        let receipts = queue.lease(world, None, 1_000)?;
-        world.expect(!receipts.is_empty(), "all messages are leased")?;
-        leased += receipts.len() as u64;
+    for _ in 0..2 {
+        let mut leased = 0;
+        while leased < COUNT {
+            let receipts = queue.lease(world, None, 1_000)?;
+            world.expect(!receipts.is_empty(), "all messages are leased")?;
+            leased += receipts.len() as u64;
+        }
+        world.run_for_ms(3_000)?;
     }
-    world.run_for_ms(3_000)?;
     queue.publish(world, "new", Some(""))?;
     let responses = queue.process(world)?;
     let first_new = responses
@@ -550,6 +622,7 @@ fn lost_reservation(world: &mut World, _: u64) -> CheckResult {
     let worker = Some(WorkerId(1));
     queues[0].publish(world, "alice", Some("healthy"))?;
     queues[1].publish(world, "bob", Some("poison"))?;
+    queues[0].expire_once(world)?;
     queues[0].lease_one(world, worker, 100)?;
     world.run_for_ms(1_500)?;
     queues[0].lease_one(world, worker, 3_000)?;
@@ -570,6 +643,7 @@ fn suspect_beside_other_lease(world: &mut World, _: u64) -> CheckResult {
     let worker = Some(WorkerId(1));
     queues[0].publish(world, "alice", Some("healthy"))?;
     queues[1].publish(world, "bob", Some("poison"))?;
+    queues[0].expire_once(world)?;
     queues[0].lease_one(world, worker, 100)?;
     let other = queues[1].lease_one(world, worker, LONG_LEASE_MS)?;
     for _ in 0..8 {

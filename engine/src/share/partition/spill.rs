@@ -1,0 +1,307 @@
+//! Moves messages that wait for their key from the window into lanes.
+//!
+//! A *sweep* visits the pending messages in offset order, so it reads the source at most once. It runs for three reasons:
+//!
+//! - A key is *stopped* by a failed or delayed message, or held for another partition. Its messages must outlive the retention.
+//! - The source has deleted a pending message, which now exists only in the buffers.
+//! - Workers have nothing to do, and the pending messages fill the buffers or the window. The sweep then moves the long
+//!   queues, so that the frontier reaches other keys. Short queues usually drain by themselves, and their chunks would be
+//!   expensive to read, so they are moved only if the oldest message keeps waiting.
+//!
+//! A group that keeps up has none of these reasons, and copies nothing.
+//!
+//! Invariant 1: a message leaves the window in the same append that stores its copy.
+
+use alloc::vec::Vec;
+
+use corelog_batch::headers;
+
+use super::Budget;
+use super::admission::window_capacity;
+use super::buffers::capacity_bytes;
+use super::entry::{Entry, KeyHash, Reason};
+use super::parked::TOMBSTONE_DUE_MS;
+use super::source_cache::{Lookup, SourceCache};
+use super::state::State;
+use crate::limits::COPY_BYTES_MAX;
+use crate::mutations::{Rule, holds};
+use crate::share::{Message, ShareContext};
+use crate::time::Monotonic;
+
+/// The interval between sweeps, unless the frontier has moved while workers are waiting, in milliseconds.
+const INTERVAL_MS: u64 = 1_000;
+
+/// How long the oldest pending message may hold up the frontier before short queues are moved, in milliseconds.
+const PATIENCE_MS: u64 = 10_000;
+
+/// With at most this many pending messages, short queues are moved after [`INTERVAL_MS`].
+const FEW_MESSAGES: usize = 256;
+
+/// The most messages of a key that are examined for one chunk.
+const EXAMINED_MAX: usize = 1_024;
+
+#[derive(Debug, Default)]
+pub(super) struct Spill {
+    /// Whether reading further may give a waiting worker something to do.
+    pub needs_other_keys: bool,
+    sweep: Option<Sweep>,
+    /// The time and the frontier at which the latest sweep began.
+    latest: Option<(Monotonic, u64)>,
+    obstacle: Option<Obstacle>,
+}
+
+/// The oldest pending message, while the frontier has no room to advance.
+#[derive(Clone, Copy, Debug)]
+struct Obstacle {
+    offset: u64,
+    since: Monotonic,
+}
+
+#[derive(Debug)]
+struct Sweep {
+    /// The next offset to visit.
+    cursor: u64,
+    end: u64,
+    /// Whether the frontier waits for room.
+    makes_room: bool,
+    /// Below this offset, short queues are moved too.
+    all_below: u64,
+}
+
+impl Spill {
+    /// The source offset whose content the sweep needs next.
+    pub fn position(&self, state: &State, cx: &ShareContext) -> Option<u64> {
+        let sweep = self.sweep.as_ref().filter(|_| state.admits_chunks(cx))?;
+        state.window.next_pending(sweep.cursor)
+    }
+
+    /// Whether the source may be read at `offset`. Otherwise the content of pending messages would be evicted, and read again.
+    pub fn allows_read(
+        &self,
+        offset: u64,
+        state: &State,
+        source: &SourceCache,
+        cx: &ShareContext,
+    ) -> bool {
+        // No sweep can make room if the disk or the quota is full, or if a message is too large to be copied.
+        let is_stuck = !state.admits_chunks(cx) || self.obstructed_ms(cx) >= 2 * PATIENCE_MS;
+        !fills_buffers(offset, state, source, cx) || (is_stuck && self.needs_other_keys)
+    }
+
+    fn obstructed_ms(&self, cx: &ShareContext) -> u64 {
+        let since = self.obstacle.map(|obstacle| obstacle.since);
+        since.map_or(0, |since| cx.now.monotonic.ms_since(since))
+    }
+
+    /// Starts or continues a sweep, and returns whether it did any work.
+    pub fn advance(
+        &mut self,
+        state: &mut State,
+        source: &SourceCache,
+        budget: &mut Budget,
+        cx: &mut ShareContext,
+    ) -> bool {
+        let Some(oldest) = state.window.next_pending(0) else {
+            self.sweep = None;
+            self.obstacle = None;
+            state.has_stopped_messages = false;
+            return false;
+        };
+        let is_full = window_capacity(state, cx) == 0
+            || fills_buffers(state.progress.frontier, state, source, cx);
+        if !is_full {
+            self.obstacle = None;
+        } else if self
+            .obstacle
+            .is_none_or(|obstacle| obstacle.offset != oldest)
+        {
+            self.obstacle = Some(Obstacle {
+                offset: oldest,
+                since: cx.now.monotonic,
+            });
+        }
+        if cx.is_congested || !state.admits_chunks(cx) || state.progress.is_purging {
+            return false;
+        }
+        if self.sweep.is_none() {
+            self.start_if_due(oldest, state, source, cx);
+        }
+        let mut has_progress = false;
+        while let Some(sweep) = &mut self.sweep
+            && !budget.is_spent()
+            && state.admits_chunks(cx)
+        {
+            let next = state.window.next_pending(sweep.cursor);
+            match next.filter(|offset| *offset < sweep.end) {
+                Some(offset) if sweep.visit(offset, state, source, budget, cx) => {}
+                Some(_) => break,
+                None => self.sweep = None,
+            }
+            has_progress = true;
+        }
+        has_progress
+    }
+
+    fn start_if_due(
+        &mut self,
+        oldest: u64,
+        state: &mut State,
+        source: &SourceCache,
+        cx: &ShareContext,
+    ) {
+        let now = cx.now.monotonic;
+        let frontier = state.progress.frontier;
+        let makes_room = self.obstacle.is_some() && self.needs_other_keys;
+        // Nothing but a sweep makes room behind a dead letter, however fast its key is written.
+        let blocker = state.parked.first_of(state.window.key_at(oldest));
+        let is_paused = blocker
+            .and_then(|first| state.parked.get(first))
+            .is_some_and(|row| !row.reason.has_copy());
+        let is_urgent = makes_room || (self.obstacle.is_some() && is_paused);
+        let is_due = self.latest.is_none_or(|(started_at, earlier_frontier)| {
+            now.ms_since(started_at) >= INTERVAL_MS || (is_urgent && earlier_frontier != frontier)
+        });
+        if !is_due || !(makes_room || state.has_stopped_messages || oldest < source.log_start) {
+            return;
+        }
+        let patience_ms = if state.window.pending_count() <= FEW_MESSAGES {
+            INTERVAL_MS
+        } else {
+            PATIENCE_MS
+        };
+        let is_overdue = makes_room && self.obstructed_ms(cx) >= patience_ms;
+        state.has_stopped_messages = false;
+        self.latest = Some((now, frontier));
+        self.sweep = Some(Sweep {
+            cursor: oldest,
+            end: frontier,
+            makes_room,
+            all_below: if is_overdue {
+                oldest.midpoint(frontier) + 1
+            } else {
+                0
+            },
+        });
+    }
+}
+
+impl Sweep {
+    /// Passes the pending message at `offset`, or moves it and its successors. Returns `false` if it must be read first.
+    fn visit(
+        &mut self,
+        offset: u64,
+        state: &mut State,
+        source: &SourceCache,
+        budget: &mut Budget,
+        cx: &mut ShareContext,
+    ) -> bool {
+        budget.spend_row(0);
+        self.cursor = offset;
+        let key = state.window.key_at(offset);
+        if self.must_move(offset, key, state, source, cx) && holds(Rule::WaitingMessagesCopied) {
+            if matches!(source.lookup(offset), Lookup::Uncached) {
+                return false;
+            }
+            // A message that the source has removed is left to `retention`.
+            if let Some(message) = source.message(offset) {
+                move_queue(message, key, state, source, budget, cx);
+            }
+        }
+        self.cursor = offset + 1;
+        true
+    }
+
+    fn must_move(
+        &self,
+        offset: u64,
+        key: KeyHash,
+        state: &State,
+        source: &SourceCache,
+        cx: &ShareContext,
+    ) -> bool {
+        if offset < source.log_start || state.is_stopped(key, offset) {
+            return true;
+        }
+        if !self.makes_room || state.window.is_ready(offset) {
+            return false;
+        }
+        // The queue is measured once: at its first message, or at the second if the first is ready.
+        let mut front = state.window.queue(key).take(2);
+        offset < self.all_below
+            || state.lanes.get(key).is_some()
+            || (front.any(|first| first == offset) && is_long(key, state, cx))
+    }
+}
+
+/// Whether the source from the oldest pending message up to `end` takes the part of the buffers that it may have.
+fn fills_buffers(end: u64, state: &State, source: &SourceCache, cx: &ShareContext) -> bool {
+    state.window.next_pending(0).is_some_and(|oldest| {
+        source.estimate_bytes(end.saturating_sub(oldest)) > capacity_bytes(state, cx) / 4
+    })
+}
+
+/// Whether the pending messages of `key` would make a chunk that is not small.
+fn is_long(key: KeyHash, state: &State, cx: &ShareContext) -> bool {
+    let queue = state.window.queue(key);
+    let mut bytes = 0;
+    queue
+        .filter_map(|offset| state.window.find(offset))
+        .any(|(_, run)| {
+            bytes += run.message_bytes as usize + size_of::<Message>();
+            bytes >= cx.settings.small_chunk_bytes()
+        })
+}
+
+/// Moves `first` out of the window, together with as many of its buffered successors as fit into a chunk.
+fn move_queue(
+    first: Message,
+    key: KeyHash,
+    state: &mut State,
+    source: &SourceCache,
+    budget: &mut Budget,
+    cx: &mut ShareContext,
+) {
+    let offset = first.offset.0;
+    let mut bytes = first.bytes();
+    if bytes > COPY_BYTES_MAX {
+        return;
+    }
+    if let Some((reason, due_ms)) = own_row(&first, cx) {
+        state.write(Entry::Parked(key, reason, due_ms, first));
+        state.write(Entry::RunRemoved(offset, 1));
+    } else {
+        let mut messages = Vec::from([first]);
+        let successors = state.window.queue_after(key, offset).take(EXAMINED_MAX);
+        for message in successors.map_while(|later| source.message(later)) {
+            if bytes + message.bytes() > cx.settings.chunk_bytes {
+                break;
+            }
+            if own_row(&message, cx).is_none() {
+                bytes += message.bytes();
+                messages.push(message);
+            }
+        }
+        let offsets = Vec::from_iter(messages.iter().map(|message| message.offset.0));
+        state.begin_chunk(bytes, cx);
+        state.write_chunk(key, messages);
+        for offset in offsets {
+            state.write(Entry::RunRemoved(offset, 1));
+        }
+    }
+    budget.spend(bytes);
+    state.end_transition(cx);
+}
+
+/// The reason and the due time with which a message is parked, if the index of the lanes is too coarse for it.
+fn own_row(message: &Message, cx: &ShareContext) -> Option<(Reason, u64)> {
+    if message.value.is_none() && cx.is_source_compacted() && holds(Rule::CopiedTombstoneKept) {
+        // Compaction may now remove the tombstone, so a reset must be able to find and keep its copy.
+        return Some((Reason::Delayed, TOMBSTONE_DUE_MS));
+    }
+    has_large_payload(message).then_some((Reason::Waiting, 0))
+}
+
+/// Whether a message must be parked instead of stored in a chunk, because a payload is pinned by the offset of its message.
+pub(super) fn has_large_payload(message: &Message) -> bool {
+    headers::last(message.headers.refs(), headers::OBJECT).is_some() && holds(Rule::LanePinsPayload)
+}

@@ -1,0 +1,256 @@
+//! Messages that wait behind a paused, delayed or slow key.
+
+use alloc::collections::BTreeMap;
+use alloc::string::ToString;
+
+use super::*;
+use crate::tests::rng::Rng;
+
+fn lost(world: &mut World) -> Vec<(bool, u64, u64)> {
+    let gaps = world.paused().into_iter().filter(|entry| entry.lost > 0);
+    gaps.map(|gap| (gap.key.is_some(), gap.offset.0, gap.lost))
+        .collect()
+}
+
+fn log_bytes(world: &World, batches: Range<usize>) -> usize {
+    world.log.batches[batches]
+        .iter()
+        .map(|batch| batch.1.len())
+        .sum()
+}
+
+#[test]
+fn messages_behind_a_dead_letter_outlive_the_retention() {
+    for contract in [Contract::PauseKey, Contract::PausePartition] {
+        let mut world = World::new(contract);
+        world.policy.waits_at_gap = true;
+        world.publish("aaa");
+        assert_eq!(world.drain(reject()), [0]);
+        // No worker fetches from here on.
+        world.sleep(10_000);
+        world.publish("aa");
+        (0..3).for_each(|_| world.sleep(5_000));
+        world.source.start = 5;
+        world.fail_over();
+        world.publish("a");
+        assert_eq!(world.paused()[0].waiting, 4);
+        world.start_redrive();
+        world.sleep(100);
+        assert_eq!(world.drain(Outcome::Ack), [0, 1, 2, 3, 4, 5]);
+        assert_eq!(world.status().totals.expired, 0);
+    }
+}
+
+#[test]
+fn message_that_is_lost_behind_its_key_pauses_it_until_a_skip() {
+    let mut world = World::new(Contract::PauseKey);
+    world.publish("aa");
+    world.drain(reject());
+    world.sleep(1_000);
+    world.is_congested = true;
+    world.publish("aaa");
+    world.expect([]);
+    world.source.start = 4;
+    world.fail_over();
+    world.is_congested = false;
+    world.sleep(5_000);
+    assert_eq!(lost(&mut world), [(true, 2, 2)]);
+    world.skip("a").unwrap();
+    assert_eq!(world.skip("a"), Err(Rejection::NotPaused));
+    world.publish("b");
+    world.sleep(1_000);
+    let mut delivered = world.drain(Outcome::Ack);
+    delivered.sort_unstable();
+    assert_eq!(delivered, [1, 5]);
+    assert_eq!(world.skip("a"), Ok(ShareResponse::Skip(Offset(2))));
+    assert_eq!(world.drain(Outcome::Ack), [4]);
+    let totals = world.status().totals;
+    assert_eq!((totals.expired, totals.skipped), (2, 1));
+}
+
+#[test]
+fn stopped_group_that_retention_overtakes_waits_unless_the_topic_continues() {
+    for waits in [true, false] {
+        let mut world = World::new(Contract::PauseKey);
+        world.policy.waits_at_gap = waits;
+        world.fail_over();
+        world.publish("abab");
+        world.source.start = 3;
+        if waits {
+            world.expect([]);
+            world.fail_over();
+            world.expect([]);
+            assert_eq!(lost(&mut world), [(false, 0, 3)]);
+            assert_eq!(world.status().stall, Some(Stall::Gap));
+            world.handle(ShareAction::Skip(None, None)).unwrap();
+        }
+        world.expect([3]);
+        assert_eq!(world.status().totals.expired, 3);
+    }
+}
+
+#[test]
+fn purge_removes_undelivered_messages_and_is_not_a_gap() {
+    for contract in CONTRACTS {
+        let mut world = World::new(contract);
+        world.policy.waits_at_gap = true;
+        world.publish("aaaa");
+        world.publish_delayed([("b".into(), 60_000)]);
+        world.publish("cca");
+        let failed = world.fetch(1);
+        world.settle(&failed, nack(ErrorClass::Transient, Some(10_000)));
+        world.sleep(1_000);
+        let returned = world.fetch(1);
+        world.source.start = 7;
+        world.handle(ShareAction::Purge(Offset(7))).unwrap();
+        world.settle(&returned, Outcome::Return);
+        world.sleep(60_000);
+        assert_eq!(world.drain(Outcome::Ack), [0, 7], "{contract:?}");
+        let status = world.status();
+        assert_eq!((status.totals.expired, status.unfinished), (6, 0));
+    }
+}
+
+#[test]
+fn quiet_key_gets_its_turn_behind_a_busy_one() {
+    let mut world = World::new(Contract::PauseKey);
+    world.settings.window_messages_max = 256;
+    (0..20).for_each(|_| world.publish(&"a".repeat(100)));
+    world.publish("bbb");
+    world.expect([0]);
+    let quiet = world.expect([2_000]);
+    world.settle(&quiet, Outcome::Ack);
+    world.sleep(LEASE_MS);
+    world.sleep(1_000);
+    let mut order = Vec::new();
+    for _ in 0..5 {
+        let held = world.fetch(1);
+        order.extend(offsets(&held));
+        world.settle(&held, Outcome::Ack);
+    }
+    order.sort_unstable();
+    assert_eq!(order, [0, 1, 2, 2_001, 2_002]);
+    assert_eq!(world.drain(Outcome::Ack), Vec::from_iter(3..2_000));
+}
+
+/// Drains a backlog of eight times the buffers for pending messages. Returns the bytes read and the bytes written to the retry
+/// log, in percent of the backlog.
+fn drain_backlog(keys: u64, is_skewed: bool, failure_one_in: u64) -> [usize; 2] {
+    const MESSAGES: u64 = 8_000;
+    let mut rng = Rng::new(keys);
+    let mut world = World::new(Contract::PauseKey);
+    world.settings.buffer_bytes = 4 << 20;
+    world.settings.snapshot_bytes = 1 << 20;
+    world.value_bytes = 1_000;
+    let mut expected: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+    for first in (0..MESSAGES).step_by(50) {
+        let batch = Vec::from_iter((first..first + 50).map(|offset| {
+            let key = if is_skewed {
+                rng.skewed(keys - 1)
+            } else {
+                rng.below(keys)
+            };
+            expected.entry(key.to_string()).or_default().push(offset);
+            (key.to_string(), 0)
+        }));
+        world.publish_delayed(batch);
+    }
+    let mut acked: BTreeMap<String, Vec<u64>> = BTreeMap::new();
+    while world.partition.is_none() || world.status().totals.acked < MESSAGES {
+        let (failed, processed): (Vec<_>, Vec<_>) = world
+            .fetch(64)
+            .into_iter()
+            .partition(|delivery| delivery.attempt == 1 && rng.one_in(failure_one_in));
+        // The workers wait for more while they process these.
+        world.sleep(20);
+        world.settle(&failed, release());
+        world.settle(&processed, Outcome::Ack);
+        for delivery in processed {
+            let key = String::from_utf8(delivery.message.key.clone().unwrap().into()).unwrap();
+            acked.entry(key).or_default().push(delivery.offset());
+        }
+    }
+    assert!(acked == expected);
+    let backlog: usize = world.source.batches.iter().map(|batch| batch.1.len()).sum();
+    let written = log_bytes(&world, 0..world.log.batches.len());
+    [world.read_bytes, written].map(|bytes| 100 * bytes / backlog)
+}
+
+#[test]
+fn backlog_is_read_at_most_three_times() {
+    for keys in [10, 1_000, 1_000_000] {
+        for is_skewed in [false, true] {
+            for failure_one_in in [0, 100] {
+                let [read, written] = drain_backlog(keys, is_skewed, failure_one_in);
+                std::println!(
+                    "{keys} keys, {is_skewed}, {failure_one_in}: {read}% read, {written}% written"
+                );
+                assert!(read <= 300 && written <= 300);
+                // Rows alone take less than this, so a healthy group has copied nothing.
+                assert!(
+                    keys == 10 || is_skewed || failure_one_in > 0 || (read == 100 && written < 30)
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn failover_does_not_replay_a_lane_and_a_drained_lane_frees_the_log() {
+    let mut world = World::new(Contract::PauseKey);
+    world.settings.snapshot_bytes = 100_000;
+    world.settings.buffer_bytes = 1 << 20;
+    world.value_bytes = 10_000;
+    (0..100).for_each(|_| world.publish(&"a".repeat(10)));
+    world.drain(reject());
+    world.sleep(1_000);
+    assert!(world.status().lane_bytes > 9_900_000);
+    assert!(log_bytes(&world, world.replayed_batches()) < 500_000);
+    world.fail_over();
+    assert!(world.partition.as_ref().unwrap().memory_bytes() < 50_000);
+    world.skip("a").unwrap();
+    assert_eq!(world.drain(Outcome::Ack), Vec::from_iter(1..1_000));
+    world.sleep(1_000);
+    assert!(log_bytes(&world, world.retained_batches()) < 300_000);
+}
+
+#[test]
+fn trickle_behind_a_paused_key_takes_few_rows_and_does_not_keep_the_log() {
+    let mut world = World::new(Contract::PauseKey);
+    world.settings.snapshot_bytes = 10_000;
+    world.publish("a");
+    world.drain(reject());
+    for _ in 0..300 {
+        world.publish(&format!("a{}", ".b".repeat(10)));
+        world.sleep(1_000);
+        world.drain(Outcome::Ack);
+    }
+    let lanes = &world.partition.as_ref().unwrap().state.lanes;
+    assert!(lanes.chunks_from(Default::default()).count() < 20);
+    assert!(world.log.start > world.log.end / 2);
+    world.fail_over();
+    world.skip("a").unwrap();
+    assert_eq!(world.drain(Outcome::Ack).len(), 300);
+}
+
+#[test]
+fn ready_count_excludes_delayed_and_blocked_messages_while_no_worker_runs() {
+    let mut world = World::new(Contract::PauseKey);
+    world.publish("aa");
+    world.drain(reject());
+    world.sleep(10_000);
+    world.publish_delayed([("b".into(), 60_000)]);
+    world.publish("aab");
+    world.sleep(5_000);
+    let status = world.describe();
+    assert_eq!(
+        (status.ready, status.is_unread_ready, status.unfinished),
+        (0, false, 6)
+    );
+    world.publish("cccd");
+    world.sleep(5_000);
+    assert_eq!(world.describe().ready, 2);
+    world.skip("a").unwrap();
+    world.sleep(60_000);
+    assert_eq!(world.describe().ready, 4);
+}

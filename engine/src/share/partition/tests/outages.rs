@@ -1,0 +1,64 @@
+//! Groups in which nearly all messages fail.
+
+use alloc::string::ToString;
+
+use super::*;
+
+const OUTAGE_MS_MAX: u64 = 600_000;
+
+fn with_keys(count: u64) -> World {
+    let mut world = World::new(Contract::PauseKey);
+    world.policy.outage_ms_max = OUTAGE_MS_MAX;
+    world.publish_delayed((0..count).map(|key| (key.to_string(), 0)));
+    world
+}
+
+/// Fetches once a second, and fails the messages below the offset `healthy_from`.
+fn work(world: &mut World, seconds: u64, healthy_from: u64) {
+    for _ in 0..seconds {
+        let held = world.fetch(100);
+        let (failed, processed) =
+            held.split_at(held.partition_point(|delivery| delivery.offset() < healthy_from));
+        world.settle(processed, Outcome::Ack);
+        world.settle(failed, release());
+        world.sleep(1_000);
+    }
+}
+
+#[test]
+fn outage_uses_no_attempts_and_ends_by_itself() {
+    let mut world = with_keys(30);
+    work(&mut world, 500, u64::MAX);
+    let status = world.status();
+    assert_eq!((status.stall, status.paused_keys), (Some(Stall::Outage), 0));
+    assert!(status.totals.delivered < 300);
+    work(&mut world, 15, 0);
+    let status = world.status();
+    assert_eq!((status.stall, status.totals.acked), (None, 30));
+}
+
+#[test]
+fn bad_messages_are_dead_lettered_once_the_outage_has_lasted_too_long() {
+    let mut world = with_keys(30);
+    work(&mut world, OUTAGE_MS_MAX / 1_000 + 20, u64::MAX);
+    assert_eq!(world.status().paused_keys, 30);
+}
+
+#[test]
+fn run_of_bad_messages_does_not_stall_the_keys_behind_it() {
+    let mut world = with_keys(500);
+    work(&mut world, 60, 400);
+    assert_eq!(world.status().totals.acked, 100);
+}
+
+#[test]
+fn few_bad_messages_and_partial_failures_are_no_outage() {
+    for (keys, bad) in [(5, 5), (100, 50)] {
+        let mut world = with_keys(keys);
+        work(&mut world, 1, bad);
+        assert_eq!(world.status().stall, None);
+    }
+    let mut world = with_keys(5);
+    work(&mut world, 10, 5);
+    assert_eq!(world.status().paused_keys, 5);
+}
