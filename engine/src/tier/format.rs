@@ -28,7 +28,7 @@ pub const METADATA_BYTES_MAX: u64 = 16 << 20;
 // A topic state has no more than the metadata record that restores it.
 const _: () = assert!(METADATA_BYTES_MAX > crate::metadata::record::RECORD_BYTES_MAX as u64);
 
-const VERSION: u32 = 2;
+const VERSION: u32 = 3;
 
 const FORMAT: Format = Format {
     name: "an object of the remote tier",
