@@ -11,6 +11,7 @@ mod many_cores;
 mod native_client;
 mod removal;
 mod resets;
+mod runs;
 mod subscriptions;
 mod suspects;
 mod tenants;
