@@ -238,7 +238,8 @@ impl ShareGroups<'_> {
                     result,
                     Err(Rejection::StaleReceipt | Rejection::MessageLost)
                 );
-                if range.len() > 1 && is_partial {
+                // The predecessor in a run may belong to a range that has failed.
+                if (range.len() > 1 && is_partial) || result == Err(Rejection::SettledOutOfOrder) {
                     stale.extend_from_slice(range);
                 }
                 for listed in range {
