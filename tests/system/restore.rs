@@ -552,7 +552,7 @@ fn restore_refuses_objects_of_an_earlier_format_and_leaves_them_unchanged() {
         let mut body = body.clone();
         body["accept_loss"] = json!(accept_loss);
         let (_, problem) = target.request("POST", "/v1/store:restore", &body);
-        let expected = "has format version 1, but this build requires at least 2";
+        let expected = "has format version 1, but this build requires at least 3";
         assert!(problem.to_string().contains(expected), "{problem}");
     }
     assert_eq!(fs::read(&manifest).unwrap(), bytes);
