@@ -33,6 +33,8 @@ pub struct ShareContext<'a> {
     pub content_bytes_max: usize,
     /// Whether the retry logs of this core have used the space that the tenant's quota of stored bytes leaves them.
     pub is_over_quota: bool,
+    /// Whether the disk is low or full. Lanes then leave the remaining space to publishes.
+    pub is_disk_low: bool,
     /// Whether the disk is full or many appends are uncommitted. Writes that can wait, such as copies
     /// of delayed messages and redrives, must then wait.
     pub is_congested: bool,

@@ -585,6 +585,9 @@ pub struct PausedKey {
     /// For a gap, the number of messages from `offset` that were deleted before the group had a copy.
     #[n(9)]
     pub lost: u64,
+    /// For the gap of a key, the offset of the last of them.
+    #[n(10)]
+    pub last_lost: Option<Offset>,
 }
 
 impl PausedKey {
@@ -601,6 +604,7 @@ impl PausedKey {
             retry_at_ms: None,
             waits_for: None,
             lost: 0,
+            last_lost: None,
         }
     }
 }

@@ -91,6 +91,8 @@ pub(super) struct RetryLog {
     has_backlog: bool,
     /// As of the last poll.
     is_over_quota: bool,
+    /// As of the last poll.
+    is_disk_low: bool,
 }
 
 impl RetryLog {
@@ -132,6 +134,7 @@ impl RetryLog {
             memory_bytes_max: self.memory_bytes_max,
             content_bytes_max: self.content_bytes_max,
             is_over_quota: self.is_over_quota,
+            is_disk_low: self.is_disk_low,
             is_congested,
             may_claim: false,
             effects: &mut self.effects,
@@ -301,6 +304,7 @@ impl RetryLog {
     /// Lets the share partition of a loaded log perform its due work, after the requests that have waited for the replay.
     pub fn poll(&mut self, storage: &StorageAllowance, cx: &mut CoreContext) {
         self.is_over_quota = storage.is_spent(self.tenant);
+        self.is_disk_low = cx.env.drive(self.drive).level != DiskLevel::Normal;
         while let Some(deferred) = self.deferred.pop_front() {
             self.handle(deferred.id, deferred.action, cx);
         }
@@ -440,6 +444,7 @@ impl Hosted for RetryLog {
             content_bytes_max: 0,
             has_backlog: false,
             is_over_quota: false,
+            is_disk_low: false,
         })
     }
 

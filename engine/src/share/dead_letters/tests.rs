@@ -99,6 +99,7 @@ impl World {
             memory_bytes_max: 64 << 20,
             content_bytes_max: usize::MAX,
             is_over_quota: false,
+            is_disk_low: false,
             is_congested: self.is_congested,
             may_claim: true,
             effects: &mut self.effects,

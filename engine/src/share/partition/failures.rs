@@ -145,6 +145,7 @@ fn park(
             retry_at_ms: None,
             waits_for: None,
             lost: 0,
+            last_lost: None,
         }));
     }
     if let Some(due_ms) = retry_at_ms {

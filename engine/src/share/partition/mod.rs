@@ -65,7 +65,7 @@ use self::rewrite::Rewrite;
 use self::selection::{Limits, Offer, Selection};
 use self::snapshot::Snapshot;
 use self::source_watch::SourceWatch;
-use self::spill::Spill;
+use self::spill::{Demand, Spill};
 use self::state::State;
 use super::{
     Availability, CallToken, Content, Contract, LeaseRequest, Leased, OUTBOX_BATCH_BYTES, Outbox,
@@ -85,6 +85,12 @@ const DRAINING_MS: u64 = 10_000;
 
 /// During an outage, this many times as many messages are kept ready, so that probes reach past a run of bad ones.
 const OUTAGE_READ_AHEAD_FACTOR: u64 = 16;
+
+/// While no worker fetches, nothing more is read once the lanes have this size.
+const UNATTENDED_LANE_BYTES_MAX: u64 = 1 << 30;
+
+/// With fewer ready keys, the partition also looks for other keys while its workers are busy.
+const FEW_KEYS: u64 = 32;
 
 /// The work that an activity may still do in this call, in bytes processed.
 struct Budget(usize);
@@ -815,7 +821,10 @@ impl SharePartition {
         let counts = state.window.counts();
         let is_undecided = counts.messages < cx.settings.ready_messages as u64
             || (counts.ready == 0 && state.has_stopped_messages);
+        // A group that nobody uses any more would otherwise keep a copy of the whole topic.
+        let has_room = state.lane_bytes() < UNATTENDED_LANE_BYTES_MAX;
         is_undecided
+            && has_room
             && self.watch.has_records_from(state.progress.frontier)
             && cx.now.monotonic >= self.looks_ahead_from
             && !self.is_suspended(cx)
@@ -866,11 +875,19 @@ impl SharePartition {
 
     /// Moves waiting messages to their lanes, if that is due. Returns whether it did any work.
     fn sweep(&mut self, cx: &mut ShareContext) -> bool {
-        self.spill.needs_other_keys = self.is_starved
-            && cx.policy.contract == Contract::PauseKey
-            && self.state.window.counts().ready == 0
-            && self.opening.loading().next().is_none()
+        let ready = self.state.window.counts().ready;
+        let may_find_keys = cx.policy.contract == Contract::PauseKey
+            && self.has_demand(cx)
             && self.state.outage.pace(cx.now.monotonic) == Pace::Normal;
+        self.spill.demand = if !may_find_keys {
+            Demand::None
+        } else if self.is_starved && ready == 0 && self.opening.loading().next().is_none() {
+            Demand::IdleWorkers
+        } else if ready + (self.state.parked.waiting_ready() as u64) < FEW_KEYS {
+            Demand::Fairness
+        } else {
+            Demand::None
+        };
         let source = &self.buffers.source;
         self.spill
             .advance(&mut self.state, source, &mut Budget::new(cx), cx)

@@ -73,7 +73,13 @@ fn step(state: &mut State) -> Option<PurgeCursor> {
                     }
                     state.write(Entry::Unparked(offset));
                 }
-                Reason::Lost => state.write(Entry::Unparked(offset)),
+                Reason::Lost => {
+                    let last_lost = state.parked.failure(offset).and_then(|gap| gap.last_lost);
+                    // The rest of a longer gap is still a loss.
+                    if last_lost.is_some_and(|last| last.0 < end) {
+                        state.write(Entry::Unparked(offset));
+                    }
+                }
                 _ => {}
             }
             Some(PurgeCursor::Parked(offset + 1))

@@ -13,6 +13,7 @@ use super::losses::Losses;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use super::window::Origin;
+use crate::ids::Offset;
 use crate::mutations::{Rule, holds};
 use crate::share::{PausedKey, ShareContext, SubscriptionKind};
 
@@ -117,6 +118,7 @@ pub(super) fn pause_key(
     let Some(blocker) = first.and_then(|first| state.parked.failure(first)) else {
         return pause_partition(offset..offset + 1, state, cx);
     };
+    let last_lost = Some(Offset(offset));
     let previous = state.parked.last_before(key, offset);
     let adjacent = previous
         .and_then(|previous| state.parked.failure(previous))
@@ -129,7 +131,11 @@ pub(super) fn pause_key(
         });
     if let Some(listed) = adjacent {
         let lost = listed.lost.saturating_add(1);
-        return state.write(Entry::LastFailure(PausedKey { lost, ..listed }));
+        return state.write(Entry::LastFailure(PausedKey {
+            lost,
+            last_lost,
+            ..listed
+        }));
     }
     let row = ParkedMessage {
         key,
@@ -141,6 +147,7 @@ pub(super) fn pause_key(
     state.write(Entry::ParkedRow(offset, row));
     state.write(Entry::LastFailure(PausedKey {
         lost: 1,
+        last_lost,
         ..PausedKey::new(blocker.key, offset, cx.now.wall.0)
     }));
 }

@@ -188,19 +188,20 @@ impl<'a> Selection<'a> {
             let waiting = || parked.waiting().map(|(_, message)| message);
             if prefers_newest {
                 selection.add_ready(state.window.ready().rev(), source);
+                selection.add_parked(waiting(), copies, &mut capacity);
             }
             if prefers_redriven {
                 selection.add_parked(parked.redriven(), copies, &mut capacity);
             }
             selection.add_parked(parked.due(cx.now.wall.0), copies, &mut capacity);
-            if prefers_lanes {
+            if prefers_lanes && !prefers_newest {
                 selection.add_parked(waiting(), copies, &mut capacity);
             }
             if !prefers_newest {
                 selection.add_ready(state.window.ready(), source);
-            }
-            if !prefers_lanes {
-                selection.add_parked(waiting(), copies, &mut capacity);
+                if !prefers_lanes {
+                    selection.add_parked(waiting(), copies, &mut capacity);
+                }
             }
             if !prefers_redriven {
                 selection.add_parked(parked.redriven(), copies, &mut capacity);

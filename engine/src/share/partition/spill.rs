@@ -4,9 +4,9 @@
 //!
 //! - A key is *stopped* by a failed or delayed message, or held for another partition. Its messages must outlive the retention.
 //! - The source has deleted a pending message, which now exists only in the buffers.
-//! - Workers have nothing to do, and the pending messages fill the buffers or the window. The sweep then moves the long
-//!   queues, so that the frontier reaches other keys. Short queues usually drain by themselves, and their chunks would be
-//!   expensive to read, so they are moved only if the oldest message keeps waiting.
+//! - The pending messages fill the buffers or the window, and there is a [`Demand`] for other keys. The sweep then moves the
+//!   long queues, so that the frontier advances. Short queues usually drain by themselves, and their chunks would be
+//!   expensive to read, so they are moved only if they keep workers idle.
 //!
 //! A group that keeps up has none of these reasons, and copies nothing.
 //!
@@ -34,27 +34,41 @@ const INTERVAL_MS: u64 = 1_000;
 /// How long the oldest pending message may hold up the frontier before short queues are moved, in milliseconds.
 const PATIENCE_MS: u64 = 10_000;
 
-/// With at most this many pending messages, short queues are moved after [`INTERVAL_MS`].
-const FEW_MESSAGES: usize = 256;
+/// Short queues are moved after [`INTERVAL_MS`] if at most this many messages are pending, or at most one in this many.
+const FEW_MESSAGES: u64 = 256;
+const SPARSE_RATIO: u64 = 16;
 
 /// The most messages of a key that are examined for one chunk.
 const EXAMINED_MAX: usize = 1_024;
 
+/// Why the frontier should pass the keys that fill the buffers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Demand {
+    #[default]
+    None,
+    /// A few keys keep the workers busy, and quiet ones may wait behind them. One sweep in each interval suffices.
+    Fairness,
+    IdleWorkers,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Spill {
-    /// Whether reading further may give a waiting worker something to do.
-    pub needs_other_keys: bool,
+    pub demand: Demand,
     sweep: Option<Sweep>,
     /// The time and the frontier at which the latest sweep began.
     latest: Option<(Monotonic, u64)>,
     obstacle: Option<Obstacle>,
 }
 
-/// The oldest pending message, while the frontier has no room to advance.
+/// The state of a frontier that has lacked room within the last [`INTERVAL_MS`].
 #[derive(Clone, Copy, Debug)]
 struct Obstacle {
-    offset: u64,
+    /// When it first and last lacked room. Each settlement of a slow key makes a little.
     since: Monotonic,
+    until: Monotonic,
+    /// The oldest pending message, and since when it has been that.
+    oldest: u64,
+    oldest_since: Monotonic,
 }
 
 #[derive(Debug)]
@@ -85,11 +99,13 @@ impl Spill {
     ) -> bool {
         // No sweep can make room if the disk or the quota is full, or if a message is too large to be copied.
         let is_stuck = !state.admits_chunks(cx) || self.obstructed_ms(cx) >= 2 * PATIENCE_MS;
-        !fills_buffers(offset, state, source, cx) || (is_stuck && self.needs_other_keys)
+        !fills_buffers(offset, state, source, cx)
+            || (is_stuck && self.demand == Demand::IdleWorkers)
     }
 
+    /// How long the same message has held up the frontier, in milliseconds.
     fn obstructed_ms(&self, cx: &ShareContext) -> u64 {
-        let since = self.obstacle.map(|obstacle| obstacle.since);
+        let since = self.obstacle.map(|obstacle| obstacle.oldest_since);
         since.map_or(0, |since| cx.now.monotonic.ms_since(since))
     }
 
@@ -109,22 +125,28 @@ impl Spill {
         };
         let is_full = window_capacity(state, cx) == 0
             || fills_buffers(state.progress.frontier, state, source, cx);
-        if !is_full {
-            self.obstacle = None;
-        } else if self
-            .obstacle
-            .is_none_or(|obstacle| obstacle.offset != oldest)
-        {
-            self.obstacle = Some(Obstacle {
-                offset: oldest,
-                since: cx.now.monotonic,
+        let now = cx.now.monotonic;
+        if is_full {
+            let obstacle = self.obstacle.get_or_insert(Obstacle {
+                since: now,
+                until: now,
+                oldest,
+                oldest_since: now,
             });
+            obstacle.until = now;
+            if obstacle.oldest != oldest {
+                obstacle.oldest = oldest;
+                obstacle.oldest_since = now;
+            }
+        } else {
+            self.obstacle
+                .take_if(|obstacle| now.ms_since(obstacle.until) >= INTERVAL_MS);
         }
         if cx.is_congested || !state.admits_chunks(cx) || state.progress.is_purging {
             return false;
         }
         if self.sweep.is_none() {
-            self.start_if_due(oldest, state, source, cx);
+            self.start_if_due(oldest, is_full, state, source, cx);
         }
         let mut has_progress = false;
         while let Some(sweep) = &mut self.sweep
@@ -145,31 +167,35 @@ impl Spill {
     fn start_if_due(
         &mut self,
         oldest: u64,
+        is_full: bool,
         state: &mut State,
         source: &SourceCache,
         cx: &ShareContext,
     ) {
         let now = cx.now.monotonic;
         let frontier = state.progress.frontier;
-        let makes_room = self.obstacle.is_some() && self.needs_other_keys;
+        let is_lasting = self
+            .obstacle
+            .is_some_and(|obstacle| now.ms_since(obstacle.since) >= INTERVAL_MS);
+        let has_idle_workers = is_full && self.demand == Demand::IdleWorkers;
+        let makes_room =
+            has_idle_workers || (is_full && is_lasting && self.demand == Demand::Fairness);
         // Nothing but a sweep makes room behind a dead letter, however fast its key is written.
         let blocker = state.parked.first_of(state.window.key_at(oldest));
         let is_paused = blocker
             .and_then(|first| state.parked.get(first))
             .is_some_and(|row| !row.reason.has_copy());
-        let is_urgent = makes_room || (self.obstacle.is_some() && is_paused);
+        let is_urgent = has_idle_workers || (is_full && is_paused);
         let is_due = self.latest.is_none_or(|(started_at, earlier_frontier)| {
             now.ms_since(started_at) >= INTERVAL_MS || (is_urgent && earlier_frontier != frontier)
         });
         if !is_due || !(makes_room || state.has_stopped_messages || oldest < source.log_start) {
             return;
         }
-        let patience_ms = if state.window.pending_count() <= FEW_MESSAGES {
-            INTERVAL_MS
-        } else {
-            PATIENCE_MS
-        };
-        let is_overdue = makes_room && self.obstructed_ms(cx) >= patience_ms;
+        let pending = state.window.pending_count() as u64;
+        let are_few = pending <= FEW_MESSAGES.max(frontier.saturating_sub(oldest) / SPARSE_RATIO);
+        let is_overdue =
+            has_idle_workers && ((are_few && is_lasting) || self.obstructed_ms(cx) >= PATIENCE_MS);
         state.has_stopped_messages = false;
         self.latest = Some((now, frontier));
         self.sweep = Some(Sweep {

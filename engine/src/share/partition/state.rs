@@ -197,9 +197,10 @@ impl State {
         cx.is_over_quota && self.copy_bytes() >= OVER_QUOTA_COPY_BYTES_MAX
     }
 
-    /// Whether the tenant's quota of stored bytes allows adding messages to the lanes.
+    /// Whether the disk and the tenant's quota of stored bytes allow adding messages to the lanes.
     pub fn admits_chunks(&self, cx: &ShareContext) -> bool {
-        !cx.is_over_quota || self.lane_bytes() < OVER_QUOTA_COPY_BYTES_MAX
+        let is_short_of_space = cx.is_over_quota || cx.is_disk_low;
+        !is_short_of_space || self.lane_bytes() < OVER_QUOTA_COPY_BYTES_MAX
     }
 
     /// Ends the open batch before a chunk of `bytes` that fills a batch by itself, so that a read returns nothing else. Must be
@@ -308,7 +309,7 @@ impl State {
                 self.update(run.key, first, |state| state.window.put(first, run))
             }
             Entry::RunRemoved(first, count) => {
-                let key = self.window.key_at(first);
+                let key = self.key_at(first);
                 self.update(key, first, |state| {
                     state.window.remove(first..first + u64::from(count))
                 });
@@ -342,10 +343,7 @@ impl State {
                 );
             }
             Entry::Unparked(offset) => {
-                let key = self
-                    .parked
-                    .get(offset)
-                    .map_or(KeyHash::UNORDERED, |message| message.key);
+                let key = self.key_at(offset);
                 self.update(key, offset, |state| state.parked.remove(offset));
             }
             Entry::LastFailure(failure) => self.parked.put_failure(&failure),
@@ -409,6 +407,13 @@ impl State {
         {
             *floor = log_offset.min(*floor);
         }
+    }
+
+    /// The key of the message at `offset`. A replay that begins at a snapshot can find the removal of a row that it has never
+    /// had, while the message has a row in the other table.
+    fn key_at(&self, offset: u64) -> KeyHash {
+        let parked = self.parked.get(offset);
+        parked.map_or_else(|| self.window.key_at(offset), |parked| parked.key)
     }
 
     fn park(&mut self, offset: u64, message: ParkedMessage) {

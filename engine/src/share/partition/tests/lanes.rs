@@ -254,3 +254,59 @@ fn ready_count_excludes_delayed_and_blocked_messages_while_no_worker_runs() {
     world.sleep(60_000);
     assert_eq!(world.describe().ready, 4);
 }
+
+#[test]
+fn slow_key_with_a_short_queue_does_not_throttle_the_others() {
+    let mut world = World::new(Contract::PauseKey);
+    world.settings.buffer_bytes = 1 << 20;
+    world.value_bytes = 1_000;
+    for _ in 0..100 {
+        world.publish(&format!("s{}", ".".repeat(49)));
+    }
+    for _ in 0..10 {
+        let mut slow = Vec::new();
+        while let held @ [_, ..] = &world.fetch(1_000)[..] {
+            let (keyed, keyless): (Vec<_>, Vec<_>) = held
+                .iter()
+                .cloned()
+                .partition(|delivery| delivery.message.key.is_some());
+            world.settle(&keyless, Outcome::Ack);
+            slow.extend(keyed);
+        }
+        world.sleep(800);
+        world.settle(&slow, Outcome::Ack);
+    }
+    assert_eq!(world.status().read_offset, Offset(5_000));
+}
+
+#[test]
+fn quiet_key_gets_its_turn_while_a_busy_one_keeps_the_workers_busy() {
+    let mut world = World::new(Contract::PauseKey);
+    world.settings.window_messages_max = 256;
+    (0..10).for_each(|_| world.publish(&"a".repeat(100)));
+    world.publish("b");
+    let mut delivered = Vec::new();
+    for _ in 0..20 {
+        let held = world.fetch(1);
+        delivered.extend(offsets(&held));
+        world.sleep(500);
+        world.settle(&held, Outcome::Ack);
+    }
+    assert!(delivered.contains(&1_000), "{delivered:?}");
+}
+
+#[test]
+fn replay_keeps_a_message_blocked_whose_run_precedes_the_snapshot() {
+    let mut world = World::new(Contract::PauseKey);
+    world.publish("a");
+    world.drain(reject());
+    let state = &mut world.partition.as_mut().unwrap().state;
+    let key = state.parked.get(0).unwrap().key;
+    let message = Message {
+        offset: Offset(1),
+        ..Message::default()
+    };
+    state.apply(99, Entry::Parked(key, Reason::Waiting, 0, message));
+    state.apply(100, Entry::RunRemoved(1, 1));
+    assert_eq!(state.parked.waiting_ready(), 0);
+}

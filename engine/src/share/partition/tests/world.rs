@@ -237,6 +237,7 @@ impl World {
             memory_bytes_max: self.memory_bytes_max,
             content_bytes_max: self.content_bytes_max,
             is_over_quota: self.is_over_quota,
+            is_disk_low: false,
             is_congested: self.is_congested,
             may_claim: true,
             effects,
