@@ -301,7 +301,8 @@ async fn send(
                     outcome,
                     Err(Rejection::WrongPartition
                         | Rejection::PartitionerConflict(_)
-                        | Rejection::PartitionerUndecided)
+                        | Rejection::PartitionerUndecided
+                        | Rejection::DeduplicationWindowFull)
                 )
             {
                 let follows =

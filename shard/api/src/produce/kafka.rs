@@ -210,6 +210,10 @@ async fn build_response(
         {
             response.error_code = ErrorCode::TRANSACTION_ABORTABLE;
         }
+        // As for a paused batch, a later one could overtake the retry.
+        if may_reorder && rejection == Some(Rejection::DeduplicationWindowFull) {
+            response.error_code = ErrorCode::POLICY_VIOLATION;
+        }
         if has_moved_key && let Some(key) = topics.get(topic) {
             log_moved_key(call, key);
         }
