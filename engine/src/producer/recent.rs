@@ -78,7 +78,7 @@ pub struct RecentMessages {
     index: BTreeMap<Digest, Position>,
 }
 
-/// The offset delta and the digest of each record that has a key and a message id.
+/// The offset delta and the digest of each record that has a key and a message id that is not empty.
 fn digests<'a>(
     header: &BatchHeader,
     batch: &'a [u8],
@@ -86,7 +86,7 @@ fn digests<'a>(
     let records = record_refs(header, &batch[HEADER_BYTES..]).map_while(Result::ok);
     records.filter_map(|record| {
         let key = record.key?;
-        let id = headers::last(record.headers, headers::MESSAGE_ID)?;
+        let id = headers::last(record.headers, headers::MESSAGE_ID).filter(|id| !id.is_empty())?;
         let mut hasher = SipHasher13::new();
         hasher.write(&(key.len() as u64).to_le_bytes());
         hasher.write(key);
@@ -359,6 +359,13 @@ mod tests {
         assert_eq!(repeated(&recent, &["a1", "a2"]), [(1, 1, 1)]);
         recent.expire(201, 300);
         assert!(recent.is_empty() && recent.has_inherited());
+    }
+
+    #[test]
+    fn empty_id_is_no_id() {
+        let mut recent = RecentMessages::default();
+        record(&mut recent, &["a"], 0, 100);
+        assert!(recent.is_empty() && repeated(&recent, &["a", "a"]).is_empty());
     }
 
     #[test]
