@@ -143,7 +143,8 @@ pub fn is_selected(body: &api::SkipMatchingRequest, paused: &PausedKey) -> bool 
             .as_ref()
             .is_some_and(|key| key.starts_with(prefix.as_bytes()))
     };
-    let is_dead_letter = paused.retry_at_ms.is_none() && paused.waits_for.is_none();
+    let is_dead_letter =
+        paused.retry_at_ms.is_none() && paused.waits_for.is_none() && paused.lost == 0;
     is_dead_letter
         && body.key_prefix.as_ref().is_none_or(has_prefix)
         && body
