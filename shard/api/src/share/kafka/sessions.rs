@@ -5,7 +5,7 @@
 //!    principal no access to that member's deliveries.
 //! 2. A request removes its session from the table and puts it back when it completes. Requests with a
 //!    session run one at a time, at the head of the response queue.
-//! 3. A session that is dropped reports a disconnect to the retry logs of its deliveries.
+//! 3. A session that is dropped reports a disconnect to the retry logs of its deliveries, unless a later one can take them over.
 //! 4. The core counts each session that held a running lease after its last request. A controlled shutdown waits for them.
 
 use std::cell::{Cell, RefCell};
@@ -144,7 +144,9 @@ impl OpenSession {
 impl Drop for OpenSession {
     fn drop(&mut self) {
         self.set_busy(false);
-        if !self.call.shard.is_stopping()
+        // A half-open connection can outlast the start of its successor, whose leases have the same session id.
+        if self.taken_over.is_none()
+            && !self.call.shard.is_stopping()
             && let Some(ending) = self.end(false)
         {
             spawn_local(ending).detach();
