@@ -211,10 +211,29 @@ impl ProducerAdmission {
             return Err(Rejection::SlotPaused);
         }
         let (repeated, new) = find(leader.log().end());
-        if !self.budget.admits_messages(table, new, replica_count) {
+        if !self.admits_messages(leader, new, replica_count, image) {
             return Err(Rejection::DeduplicationWindowFull);
         }
         Ok(repeated)
+    }
+
+    /// Whether the replica may remember `count` more messages.
+    fn admits_messages(
+        &self,
+        replica: &Replica,
+        count: usize,
+        replica_count: usize,
+        image: &Image,
+    ) -> bool {
+        let budget = &self.budget;
+        budget.admits_messages(replica.producers(), count, replica_count, || {
+            !image.has_several_tenants()
+                || image.topic(replica.partition().topic).is_none_or(|topic| {
+                    budget.admits_tenant_messages(
+                        image.topics_of(&topic.tenant).map(|owned| owned.id),
+                    )
+                })
+        })
     }
 
     /// Gives an added partition the recent messages of its sources, if they fit.
@@ -233,10 +252,7 @@ impl ProducerAdmission {
         let Some(replica) = partitions.get_mut(id).filter(is_waiting) else {
             return Ok(());
         };
-        if !self
-            .budget
-            .admits_messages(replica.producers(), messages.len(), replica_count)
-        {
+        if !self.admits_messages(replica, messages.len(), replica_count, &cx.env.image) {
             return Err(Rejection::DeduplicationWindowFull);
         }
         replica.store.producers_mut().recent_mut().inherit(messages);

@@ -9,7 +9,7 @@
 //! 2. No producer is admitted at or above the capacity. A follower cannot reject the producers that its leader
 //!    admitted, so replication can exceed it (`docs/limits.md`).
 //! 3. In a cluster with several tenants, a tenant admits no producer once it holds [`TENANT_FREE_RATIO`] times the free
-//!    capacity, however many partitions it has.
+//!    capacity, however many partitions it has. The same holds for recent messages and the capacity that they share.
 //! 4. The totals and the indexes by age and by topic agree with `tables`.
 
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,7 @@ use alloc::collections::{BTreeMap, BTreeSet};
 use super::ProducerTable;
 use super::eviction::Oldest;
 use super::recent::MESSAGES_PER_ENTRY;
-use crate::ids::{PartitionId, TopicId};
+use crate::ids::{PartitionId, PartitionIndex, TopicId};
 use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::{PRODUCERS_PER_PARTITION_MAX, RECENT_MESSAGES_PER_PARTITION_MAX};
 use crate::time::{Monotonic, Now};
@@ -181,12 +181,18 @@ impl ProducerBudget {
     }
 
     /// Whether `table` may remember `count` more messages. Those of all tables can take half of the capacity, of which
-    /// a quarter is kept for the tables that have less than an equal share of it.
-    pub fn admits_messages(&self, table: &ProducerTable, count: usize, replicas: usize) -> bool {
+    /// a quarter is kept for the tables that have less than an equal share of it. The rest requires `admits_tenant`.
+    pub fn admits_messages(
+        &self,
+        table: &ProducerTable,
+        count: usize,
+        replicas: usize,
+        admits_tenant: impl FnOnce() -> bool,
+    ) -> bool {
         let added = count.div_ceil(MESSAGES_PER_ENTRY);
         let eighth = self.capacity / 8;
-        let has_memory = self.messages_used + added <= 3 * eighth
-            || table.recent().entries() + added <= eighth / replicas.max(1);
+        let has_memory = table.recent().entries() + added <= eighth / replicas.max(1)
+            || (self.messages_used + added <= 3 * eighth && admits_tenant());
         count == 0
             || (has_memory && table.recent().len() + count <= RECENT_MESSAGES_PER_PARTITION_MAX)
     }
@@ -209,6 +215,21 @@ impl ProducerBudget {
                 .filter_map(|id| self.by_topic.get(&id))
                 .sum::<usize>()
                 < limit
+    }
+
+    /// Whether the tenant that owns `topics` may remember more messages (invariant 3).
+    pub fn admits_tenant_messages(&self, topics: impl Iterator<Item = TopicId>) -> bool {
+        let shared = 3 * (self.capacity / 8);
+        let limit = shared.saturating_sub(self.messages_used) * TENANT_FREE_RATIO;
+        let entries_of = |topic: TopicId| {
+            let partition = PartitionIndex(0);
+            let tables = self.tables.range(PartitionId { topic, partition }..);
+            tables
+                .take_while(|(id, _)| id.topic == topic)
+                .map(|(_, usage)| usage.message_entries)
+                .sum::<usize>()
+        };
+        self.messages_used < limit || topics.map(entries_of).sum::<usize>() < limit
     }
 
     fn is_under_pressure(&self) -> bool {

@@ -311,7 +311,8 @@ mod tests {
     use corelog_batch::{BatchBuilder, BatchOptions, HeaderRef};
 
     use super::*;
-    use crate::producer::ProducerTable;
+    use crate::ids::{PartitionId, TopicId};
+    use crate::producer::{ENTRY_BYTES, ProducerBudget, ProducerTable};
 
     const OWN: PartitionIndex = PartitionIndex(1);
 
@@ -366,6 +367,23 @@ mod tests {
         let mut recent = RecentMessages::default();
         record(&mut recent, &["a"], 0, 100);
         assert!(recent.is_empty() && repeated(&recent, &["a", "a"]).is_empty());
+    }
+
+    #[test]
+    fn tenant_leaves_memory_for_the_windows_of_others() {
+        let mut budget = ProducerBudget::new(80 * ENTRY_BYTES, 1_000);
+        let mut table = ProducerTable::default();
+        record(table.recent_mut(), &["a1"; 81], 0, 100);
+        let topic = TopicId([2; 16]);
+        budget.track(
+            PartitionId {
+                topic,
+                partition: OWN,
+            },
+            &table,
+        );
+        assert!(!budget.admits_tenant_messages([topic].into_iter()));
+        assert!(budget.admits_tenant_messages([TopicId([1; 16])].into_iter()));
     }
 
     #[test]
