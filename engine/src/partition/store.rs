@@ -382,8 +382,8 @@ impl Store {
                 .transactions_mut()
                 .record(&batch.header, bytes, first);
             if self.deduplication_window_ms > 0 {
-                let recent = self.producers.recent_mut();
-                recent.record(&batch.header, bytes, first, now.wall.0);
+                self.producers
+                    .record_messages(&batch.header, bytes, first, now.wall.0);
             }
             first = first.plus(u64::from(batch.header.last_offset_delta.unsigned_abs()) + 1);
         }
@@ -436,8 +436,12 @@ impl Store {
                 .record(&batch.header, &batch.bytes, batch.first);
             if self.deduplication_window_ms > 0 && holds(Rule::RecentMessagesReplicated) {
                 let appended_ms = append_time_ms.min(now.wall.0);
-                let recent = self.producers.recent_mut();
-                recent.record(&batch.header, &batch.bytes, batch.first, appended_ms);
+                self.producers.record_messages(
+                    &batch.header,
+                    &batch.bytes,
+                    batch.first,
+                    appended_ms,
+                );
             }
             tail_bytes += batch.bytes.len();
             let records = batch.header.record_count.unsigned_abs().into();
@@ -616,9 +620,7 @@ impl Store {
                 let epoch = LeaderEpoch::from_wire(header.leader_epoch).unwrap_or(self.epoch);
                 scanned.replay(header, first, epoch, last_append_ms);
                 if deduplicates {
-                    scanned
-                        .recent_mut()
-                        .record(header, batch, first, now.wall.0);
+                    scanned.record_messages(header, batch, first, now.wall.0);
                 }
             }
         };

@@ -16,6 +16,9 @@ use crate::time::Monotonic;
 /// Minimum number of new producers that makes a snapshot due.
 const SNAPSHOT_ADDED_MIN: usize = 64;
 
+/// Minimum number of new recent messages that makes a snapshot due.
+const SNAPSHOT_ADDED_MESSAGES_MIN: usize = 1_024;
+
 /// The eviction order of a table. It is derived state and not part of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Recency {
@@ -160,14 +163,17 @@ impl ProducerTable {
     }
 
     /// Whether enough producers were added to justify a checkpoint. Recovery treats every producer above the
-    /// checkpoint as active, and too many of them would throttle new producers after a crash.
+    /// checkpoint as active, and too many of them would throttle new producers after a crash. Likewise, it restarts the
+    /// deduplication window of every message above the checkpoint.
     pub fn is_snapshot_due(&self) -> bool {
         self.added >= SNAPSHOT_ADDED_MIN.max(self.len() / 4)
+            || self.added_messages >= SNAPSHOT_ADDED_MESSAGES_MIN.max(self.recent.len() / 4)
     }
 
     /// Records that a checkpoint contains the current table.
     pub fn mark_checkpointed(&mut self) {
         self.added = 0;
+        self.added_messages = 0;
     }
 
     /// Enforces the format limit during replication and recovery. The leader admitted the newest producer only while

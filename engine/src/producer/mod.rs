@@ -140,6 +140,8 @@ pub struct ProducerTable {
     recency: eviction::Recency,
     /// Producers added since the last checkpoint.
     added: usize,
+    /// Recent messages added since the last checkpoint.
+    added_messages: usize,
     transactions: TransactionTable,
     recent: RecentMessages,
 }
@@ -351,6 +353,7 @@ impl ProducerTable {
     /// the log above a snapshot before it loads the snapshot.
     pub fn merge(&mut self, later: Self) {
         self.added += later.added;
+        self.added_messages += later.added_messages;
         self.recent.merge(later.recent);
         for (id, mut newer) in later.producers {
             match self.producers.get_mut(&id) {
@@ -440,6 +443,17 @@ impl ProducerTable {
     /// The messages in the deduplication window. [`Self::record`] does not change them.
     pub fn recent(&self) -> &RecentMessages {
         &self.recent
+    }
+
+    /// Adds the messages of a batch that was appended at `first` to the deduplication window.
+    pub(crate) fn record_messages(
+        &mut self,
+        header: &BatchHeader,
+        batch: &[u8],
+        first: Offset,
+        appended_ms: u64,
+    ) {
+        self.added_messages += self.recent.record(header, batch, first, appended_ms);
     }
 
     /// See [`Self::recent`].

@@ -125,21 +125,22 @@ impl RecentMessages {
         self.has_inherited
     }
 
-    /// Remembers the messages of a batch that was appended at `first`.
-    pub(crate) fn record(
+    /// Remembers the messages of a batch that was appended at `first`. Returns their number.
+    pub(super) fn record(
         &mut self,
         header: &BatchHeader,
         batch: &[u8],
         first: Offset,
         appended_ms: u64,
-    ) {
+    ) -> usize {
         // Compressed and transactional batches precede the window.
         if header.codec() != Ok(Codec::None)
             || header.attributes.is_transactional()
             || has_dead_letters(header)
         {
-            return;
+            return 0;
         }
+        let mut count = 0;
         for (delta, digest) in digests(header, batch) {
             let position = Position {
                 source: None,
@@ -150,7 +151,9 @@ impl RecentMessages {
                 position,
                 appended_ms,
             });
+            count += 1;
         }
+        count
     }
 
     fn push(&mut self, message: RecentMessage) {
@@ -384,6 +387,19 @@ mod tests {
         );
         assert!(!budget.admits_tenant_messages([topic].into_iter()));
         assert!(budget.admits_tenant_messages([TopicId([1; 16])].into_iter()));
+    }
+
+    #[test]
+    fn added_messages_make_a_snapshot_due() {
+        let mut table = ProducerTable::default();
+        let (header, bytes) = batch(&["a1"]);
+        for first in 0..1_024 {
+            assert!(!table.is_snapshot_due());
+            table.record_messages(&header, &bytes, Offset(first), 100);
+        }
+        assert!(table.is_snapshot_due());
+        table.mark_checkpointed();
+        assert!(!table.is_snapshot_due());
     }
 
     #[test]
