@@ -399,7 +399,7 @@ impl Replica {
 
 /// Encodes a producer table. An empty table yields no bytes.
 fn encode_producers(producers: &ProducerTable) -> Bytes {
-    if producers.is_empty() {
+    if producers.is_empty() && !producers.recent().has_inherited() {
         Bytes::new()
     } else {
         producers.snapshot()

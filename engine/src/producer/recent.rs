@@ -403,6 +403,14 @@ mod tests {
     }
 
     #[test]
+    fn snapshot_of_an_empty_window_records_the_inheritance() {
+        let mut table = ProducerTable::default();
+        table.recent_mut().inherit(Vec::new());
+        let restored = ProducerTable::restore(&table.snapshot()).unwrap();
+        assert!(restored.recent().has_inherited());
+    }
+
+    #[test]
     fn snapshot_and_truncation_keep_inherited_messages() {
         let mut source = RecentMessages::default();
         record(&mut source, &["a1", "a2", "b1"], 7, 100);

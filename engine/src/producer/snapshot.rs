@@ -90,7 +90,7 @@ impl ProducerTable {
             }
         }
         let has_transactions = !self.transactions.is_empty();
-        let has_recent = !self.recent.is_empty();
+        let has_recent = !self.recent.is_empty() || self.recent.has_inherited();
         let bit = |is_set, bit| if is_set { bit } else { 0 };
         out.push(bit(has_transactions, HAS_TRANSACTIONS) | bit(has_recent, HAS_RECENT_MESSAGES));
         if has_recent {
