@@ -319,6 +319,9 @@ impl FollowerState {
         // Appends with batches are acknowledged once they are durable.
         self.is_ack_due |= message.is_probe;
         store.commit_matched(self.leader_high_watermark, self.match_offset, self.epoch);
+        // A follower that catches up overestimates the append times, and would fill its window with expired messages.
+        let recent = store.producers_mut().recent_mut();
+        recent.expire_below(message.window_start.min(self.match_offset));
         let start = message.log_start_offset.offset.min(store.committed());
         store.advance_log_start(start, cx);
     }

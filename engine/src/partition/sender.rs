@@ -234,11 +234,13 @@ impl<'a> Sender<'a> {
         let history = self.store.log.history();
         let history =
             history.filter(|entry| history_start.is_none_or(|start| entry.epoch >= start));
+        let first_recent = self.store.producers().recent().first_offset();
         Append {
             epoch: self.store.epoch,
             preceding,
             history: history.collect(),
             append_time_ms: self.store.log.last_append_ms(),
+            window_start: first_recent.unwrap_or(self.store.log.end()),
             log_start_offset: self.store.log.log_start_offset(),
             high_watermark,
             sent_at,

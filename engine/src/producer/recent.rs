@@ -223,6 +223,24 @@ impl RecentMessages {
         }
     }
 
+    /// The offset of the oldest message of this partition.
+    pub(crate) fn first_offset(&self) -> Option<Offset> {
+        let inherited = self
+            .messages
+            .partition_point(|message| message.position.source.is_some());
+        self.messages
+            .get(inherited)
+            .map(|message| message.position.offset)
+    }
+
+    /// Forgets this partition's messages below `start`, whose window has ended, and with them the older ones of its sources.
+    pub(crate) fn expire_below(&mut self, start: Offset) {
+        while self.first_offset().is_some_and(|first| first < start) {
+            self.has_inherited = true;
+            self.remove_oldest();
+        }
+    }
+
     /// Forgets this partition's messages at and above `end`.
     pub(super) fn truncate(&mut self, end: Offset) {
         let kept = self.messages.partition_point(|message| {
@@ -408,6 +426,19 @@ mod tests {
         table.recent_mut().inherit(Vec::new());
         let restored = ProducerTable::restore(&table.snapshot()).unwrap();
         assert!(restored.recent().has_inherited());
+    }
+
+    #[test]
+    fn follower_forgets_only_what_its_leader_has_forgotten() {
+        let mut source = RecentMessages::default();
+        record(&mut source, &["a1"], 7, 100);
+        let mut recent = RecentMessages::default();
+        record(&mut recent, &["a2", "a3"], 3, 200);
+        recent.inherit(source.below(PartitionIndex(0), Offset(9)));
+        recent.expire_below(Offset(3));
+        assert_eq!((recent.len(), recent.first_offset()), (3, Some(Offset(3))));
+        recent.expire_below(Offset(4));
+        assert_eq!(repeated(&recent, &["a1", "a2", "a3"]), [(2, 1, 4)]);
     }
 
     #[test]

@@ -155,6 +155,8 @@ pub struct Append {
     pub history: Vec<EpochStart>,
     /// An upper bound on the append time of the last batch, in milliseconds.
     pub append_time_ms: u64,
+    /// The offset at which the leader's deduplication window starts.
+    pub window_start: Offset,
     /// The start of the leader's log.
     pub log_start_offset: LogStart,
     /// The leader's high watermark.

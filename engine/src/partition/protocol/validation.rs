@@ -38,6 +38,8 @@ pub struct LeaderMessage {
     pub bytes: usize,
     /// The append time of the last batch, in milliseconds.
     pub append_time_ms: u64,
+    /// The offset at which the leader's deduplication window starts.
+    pub window_start: Offset,
     /// The start of the leader's log.
     pub log_start_offset: LogStart,
     /// The leader's high watermark.
@@ -162,6 +164,7 @@ impl LeaderMessage {
             batches,
             bytes,
             append_time_ms: append.append_time_ms,
+            window_start: append.window_start,
             log_start_offset: append.log_start_offset,
             high_watermark: append.high_watermark,
             sent_at: append.sent_at,
@@ -205,6 +208,7 @@ impl LeaderMessage {
             batches: VecDeque::new(),
             bytes: reset.producers.len(),
             append_time_ms: reset.append_time_ms,
+            window_start: Offset::ZERO,
             log_start_offset: start,
             // A leader's log start offset never exceeds its high watermark.
             high_watermark: start.offset,
