@@ -247,7 +247,7 @@ impl DeadLetters<'_> {
         let index = position.partition.get() as usize;
         scope.ranges.truncate(index + 1);
         if let Some((_, end)) = scope.ranges.get_mut(index) {
-            *end = position.offset.plus(1).min(*end);
+            *end = Offset(position.offset.get().saturating_add(1)).min(*end);
         }
         let (mut page, _reservation) = self
             .scan_page(&scope, &|_| true, position, 1, decoded_bytes)
