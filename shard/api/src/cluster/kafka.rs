@@ -27,6 +27,7 @@ use corelog_wire::{
 };
 
 use crate::kafka::call::Call;
+use crate::produce::service::read_slot_map;
 
 /// First version of FindCoordinator with a list of keys (KIP-699).
 const KEY_LIST_FROM: i16 = 4;
@@ -69,8 +70,8 @@ pub(crate) async fn metadata(
 }
 
 fn hide_paused_leaders(call: &Call, topic: &mut MetadataResponseTopic) {
-    call.shard.image(|image| {
-        let Some(map) = image.slot_map(TopicId(topic.topic_id.0)) else {
+    read_slot_map(&call.shard, TopicId(topic.topic_id.0), |map| {
+        let Some(map) = map else {
             return;
         };
         for partition in &mut topic.partitions {

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use corelog_batch::KeyHash;
 use corelog_engine::ids::TopicId;
-use corelog_engine::metadata::Image;
 use corelog_engine::metadata::slots::{KeyCheck, SlotMap};
 use corelog_engine::time::Monotonic;
 use corelog_runtime::{clock, sleep};
 
+use crate::produce::service::read_slot_map;
 use crate::shard::Shard;
 
 /// How often a producer's connection looks for cutovers, in milliseconds. The refresh follows one interval later, so that
@@ -86,10 +86,10 @@ impl ClientLibrary {
     /// Notes a batch for a topic with checked keys.
     pub fn on_publish(&self, topic: TopicId, check: KeyCheck, shard: &Shard) {
         // The producer has connected during a cutover. After it, the rejection of its batch causes the refresh.
-        let is_incomplete =
-            |image: &Image| image.slot_map(topic).is_some_and(|map| !map.is_complete());
+        let is_incomplete = |map: Option<&SlotMap>| map.is_some_and(|map| !map.is_complete());
         let known = || {
-            let is_behind = check.is_stale() && shard.image(is_incomplete);
+            let is_behind =
+                check.is_stale() && read_slot_map(shard, topic, is_incomplete) == Some(true);
             if is_behind && self.trigger.get() == Some(Trigger::Disconnect) {
                 self.next_poll
                     .set(clock::monotonic().plus_ms(RECONNECTED_MS));
@@ -110,7 +110,7 @@ impl ClientLibrary {
             let now = clock::monotonic();
             if now >= self.next_poll.get() {
                 self.next_poll.set(now.plus_ms(CUTOVER_POLL_MS));
-                shard.image(|image| self.poll_cutovers(image));
+                self.poll_cutovers(shard);
             }
             if self.take_refresh(Trigger::Disconnect) {
                 return;
@@ -120,17 +120,20 @@ impl ClientLibrary {
         std::future::pending().await
     }
 
-    fn poll_cutovers(&self, image: &Image) {
+    fn poll_cutovers(&self, shard: &Shard) {
         if self.refresh.get() == Refresh::Planned {
             self.refresh.set(Refresh::Due);
         }
         self.slot_epochs.borrow_mut().retain(|topic, known| {
-            let epoch = image.slot_map(*topic).map_or(0, SlotMap::epoch);
+            let Some(epoch) = read_slot_map(shard, *topic, |map| map.map_or(0, SlotMap::epoch))
+            else {
+                return false;
+            };
             if epoch > *known {
                 *known = epoch;
                 self.refresh.set(Refresh::Planned);
             }
-            image.topic(*topic).is_some()
+            true
         });
     }
 

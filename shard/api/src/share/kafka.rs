@@ -375,9 +375,10 @@ impl Fetch<'_> {
 
 /// The order of a source partition's messages, as the native client receives it.
 fn order(call: &Call, (topic, _): PartitionKey) -> i8 {
-    let contract = call
-        .shard
-        .image(|image| Some(image.topic(topic)?.settings.contract()));
+    let contract = call.service.catalog(|catalog| {
+        let source = catalog.unaudited().topic_for(TopicAccess::Read, topic);
+        source.ok().map(|source| source.settings.contract())
+    });
     match contract {
         Some(Contract::DeadLetter | Contract::ConvergeByVersion) => {
             ShareFetchPartitionData::UNORDERED

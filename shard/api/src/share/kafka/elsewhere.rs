@@ -6,8 +6,6 @@ use std::future::pending;
 
 use corelog_engine::ids::PartitionId;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::share::SubscriptionKind;
-use corelog_engine::tenant::TopicAccess;
 use corelog_engine::time::Monotonic;
 use corelog_net::kafka::share_pace::EarlyResponses;
 use futures_lite::future::or;
@@ -52,16 +50,10 @@ impl Fetch<'_> {
 
     /// The group's readable retry logs whose source partitions are led by other nodes.
     fn other_logs(&self) -> Vec<PartitionId> {
-        let service = &self.call.service;
-        let all = service
-            .subscriptions()
-            .retry_logs_in(&service.principal().tenant, &self.request.group_id);
-        let topics = all.chunk_by(|a, b| a.source.topic == b.source.topic);
-        let readable = topics.filter(|logs| {
-            logs[0].kind != SubscriptionKind::Consumer
-                && service.permits_topic(TopicAccess::Read, logs[0].source.topic)
-        });
+        let subscriptions = self.call.service.subscriptions();
+        let readable = subscriptions.readable_retry_logs(&self.request.group_id);
         let others = readable
+            .into_iter()
             .flatten()
             .filter(|log| !leads(self.call, log.source));
         others.map(|log| log.log).collect()

@@ -266,6 +266,20 @@ impl Subscriptions<'_> {
         Ok(logs)
     }
 
+    /// The retry logs from which the principal may lease messages of a share group.
+    pub fn readable_retry_logs(self, group: &str) -> Result<Vec<RetryLog>, Rejection> {
+        self.service.require_group(GroupAccess::Read, group)?;
+        let all = self.retry_logs_in(&self.service.principal().tenant, group);
+        let topics = all.chunk_by(|a, b| a.source.topic == b.source.topic);
+        let readable = topics.filter(|logs| {
+            logs[0].kind != SubscriptionKind::Consumer
+                && self
+                    .service
+                    .permits_topic(TopicAccess::Read, logs[0].source.topic)
+        });
+        Ok(readable.flatten().copied().collect())
+    }
+
     /// Like [`Self::retry_logs`], for all kinds of subscriptions. The caller authorizes the group.
     pub(crate) fn retry_logs_in(self, tenant: &str, group: &str) -> Vec<RetryLog> {
         self.service.shard.image(|image| {
