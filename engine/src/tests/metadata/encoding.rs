@@ -274,7 +274,7 @@ fn other_data_directory_version_is_reported_regardless_of_contents() {
         let error = DecodeError::UnsupportedVersion {
             context: "the data directory",
             version: version.into(),
-            supported: 5..=5,
+            supported: 6..=6,
         };
         assert_eq!(DataDirectoryIdentity::decode(&bytes), Err(error));
     }
