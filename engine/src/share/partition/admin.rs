@@ -146,9 +146,13 @@ pub(super) fn list_paused(state: &State, from: Offset, limit: u32, now_ms: u64) 
             waiting: waiting(state, key, held.offset.0),
             ..held.clone()
         });
-    let mut keys = Vec::from_iter(failed.take(limit).chain(held.take(limit)).chain(gap));
+    let mut keys = Vec::from_iter(
+        gap.into_iter()
+            .chain(failed.take(limit))
+            .chain(held.take(limit)),
+    );
     keys.sort_by_key(|key| key.offset);
-    // After a reset of a source, a key can be both paused and held.
+    // After a reset of a source, a key can be both paused and held. A gap can begin at a held message.
     keys.dedup_by_key(|key| key.offset);
     keys.truncate(limit);
     keys

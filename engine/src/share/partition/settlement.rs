@@ -240,6 +240,12 @@ fn record(part: &Held, kind: SettlementKind, start: u64, state: &mut State) {
     let Lease {
         id: lease, session, ..
     } = part.lease;
+    // A session may lease a recalled message again, and must not mistake the recall for the outcome of that lease.
+    let session = if kind == SettlementKind::Recall {
+        None
+    } else {
+        session
+    };
     let mut range = SettledRange {
         lease,
         session,

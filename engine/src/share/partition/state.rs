@@ -176,11 +176,22 @@ impl State {
 
     /// Whether a limit forbids taking on new messages.
     pub fn is_full(&self, cx: &ShareContext) -> bool {
-        // Of the messages that wait for their key, only the next one can fail.
-        let waiting_keys = self.lanes.len() + self.parked.waiting_ready();
+        // Of the messages that wait for their key, only those that are leased or next can fail.
+        let counts = self.window.counts();
+        let leased = counts
+            .parked
+            .saturating_sub(counts.repeated + counts.delayed) as usize;
+        let waiting_keys = self.lanes.len() + self.parked.waiting_ready() + leased;
         let parked = self.parked.len() - self.parked.count(Reason::Waiting) as usize + waiting_keys;
-        self.message_memory_bytes() > cx.memory_bytes_max
-            || (parked >= cx.settings.parked_max && holds(Rule::ParkedLimit))
+        let has_full_tables = self.message_memory_bytes() > cx.memory_bytes_max
+            || (parked >= cx.settings.parked_max && holds(Rule::ParkedLimit));
+        // The tombstones that a reset has kept are released only if the frontier advances.
+        let awaits_frontier = || {
+            self.parked
+                .next(0)
+                .is_some_and(|(first, _)| self.awaits_frontier(first))
+        };
+        (has_full_tables && !awaits_frontier())
             || self.dead_letters.len() >= cx.settings.dead_letters_pending_max
             || self.exceeds_quota(cx)
     }

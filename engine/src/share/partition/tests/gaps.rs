@@ -289,6 +289,8 @@ fn reset_keeps_a_copied_tombstone_in_its_place() {
         (0..removed).for_each(|offset| world.compact(offset));
         world.sleep(world.settings.idle_ms);
         world.handle(ShareAction::ResetShare(Offset(0))).unwrap();
+        // The tombstone alone reaches this limit.
+        world.settings.parked_max = 1;
         world.fail_over();
         assert_eq!(world.status().start_offset, Offset(0));
         assert_eq!(world.drain(Outcome::Ack), expected);

@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use corelog_engine::ids::{Offset, PartitionId};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::share::{ErrorClass, Outcome, Settle, Settled, Settlement};
+use corelog_engine::share::{Outcome, Settle, Settled, Settlement};
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::kafka::error_code;
 use corelog_net::kafka::share_fetch::{
@@ -98,8 +98,6 @@ async fn respond(
 pub(crate) struct SettlementPlan {
     results: Acknowledged,
     deliveries: Vec<PlannedSettlement>,
-    /// Whether the group leases runs, in which a failure returns the later records.
-    has_runs: bool,
 }
 
 /// A delivery that a request acknowledges.
@@ -119,10 +117,9 @@ impl SettlementPlan {
         topics: &[ShareRequestTopic],
         renewal_ms: Option<u32>,
     ) -> Self {
-        let mut plan = Self {
-            has_runs: call.service.group_settings().run_max(group) > 1,
-            ..Self::default()
-        };
+        let mut plan = Self::default();
+        // A range fails as a whole, and a failure in a run may have returned some of its records.
+        let is_split = call.service.group_settings().run_max(group) > 1;
         for (key @ (topic, index), batches) in requested_partitions(topics) {
             consume_budget().await;
             let mut take = || -> Result<(), DetailedRejection> {
@@ -139,8 +136,7 @@ impl SettlementPlan {
                             delivery,
                             outcome: outcome.clone(),
                         };
-                        // A range fails as a whole, and some of its records may have been returned.
-                        if plan.has_runs {
+                        if is_split {
                             plan.deliveries.extend(delivery.split().map(planned));
                         } else {
                             plan.deliveries.push(planned(delivery));
@@ -185,14 +181,6 @@ impl SettlementPlan {
             let renewed_ms = match outcome {
                 Outcome::Extend(lease_ms) => Some(lease_ms),
                 _ => None,
-            };
-            let is_release = matches!(&outcome, Outcome::Nack(failure) if failure.class == ErrorClass::Transient);
-            let result = match result {
-                // The consumer must release the rest of a failed run, which has already been returned.
-                Err(Rejection::StaleReceipt) if self.has_runs && is_release => {
-                    Ok(Settled::Duplicate)
-                }
-                other => other,
             };
             session.on_settled(key, delivery, renewed_ms, result, now);
             self.results.add(key, result.err());
