@@ -130,14 +130,8 @@ impl Case<'_> {
             Stage::Retrying(due_ms) if due_ms > self.now_ms => {
                 Verdict::new(State::Retrying, "It has failed, and waits for a retry.").until(due_ms)
             }
-            Stage::Retrying(_) => {
-                Verdict::new(State::Retrying, "Its retry is due, and waits for a worker.")
-                    .with_remedy(Remedy::DescribeGroup)
-            }
-            Stage::Redriven => {
-                Verdict::new(State::Redriven, "It was redriven, and waits for a worker.")
-                    .with_remedy(Remedy::DescribeGroup)
-            }
+            Stage::Retrying(_) => self.available(State::Retrying, "Its retry is due"),
+            Stage::Redriven => self.available(State::Redriven, "It was redriven"),
             Stage::Paused => self.paused(contract),
             Stage::InOutbox => in_outbox().with_remedy(Remedy::DescribeGroup),
             Stage::Acknowledged => Verdict::new(
@@ -147,6 +141,20 @@ impl Case<'_> {
             Stage::Expired => expired(),
             Stage::Passed => self.passed(contract, pauses, start),
         }
+    }
+
+    /// The verdict for a copy that the next fetch could receive, unless its partition leases nothing or only probes.
+    fn available(&self, state: State, cause: &str) -> Verdict {
+        let detail = match self.evidence.inspection.stall {
+            Some(stall @ (Stall::Paused | Stall::Gap | Stall::Outage | Stall::DeadLetterRate)) => {
+                format!(
+                    "{cause}, but its partition reports the stall {}.",
+                    stall.name()
+                )
+            }
+            _ => format!("{cause}, and waits for a worker."),
+        };
+        Verdict::new(state, detail).with_remedy(Remedy::DescribeGroup)
     }
 
     fn undelivered(&self, contract: Contract, due_ms: Option<u64>) -> Verdict {
