@@ -524,6 +524,14 @@ fn format_preview(preview: &RedrivePreview) -> String {
         preview.already_redriven
     );
     text += &format!(", {} would be delivered", preview.eligible);
+    let others = preview
+        .matched
+        .saturating_sub(preview.already_redriven + preview.eligible);
+    if others > 0 {
+        text += &format!(
+            "; {others} cannot be, for example after a skip or a reset (see --shadow-group)"
+        );
+    }
     text
 }
 
