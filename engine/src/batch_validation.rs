@@ -379,8 +379,8 @@ impl PublishRules {
     /// The rules for publishing one batch to a topic at the time `now`.
     pub fn for_topic(settings: &TopicSettings, now: Wall) -> Self {
         let now_ms = i64::try_from(now.0).unwrap_or(i64::MAX);
-        // A delayed message is only in the topic until a worker of its group fetches, and the messages behind it are never
-        // copied. The last tenth of the retention is left for workers to process them.
+        // A delayed message is only in the topic until a group has read it, which a paused or a later group has not. The
+        // last tenth of the retention is left for workers to process them.
         let delay_ms_max = match settings.retention().ms {
             Some(ms) if holds(Rule::DelayWithinRetention) => DELAY_MS_MAX.min(ms - ms / 10),
             _ => DELAY_MS_MAX,
