@@ -40,7 +40,17 @@ fn apache_kafka_has_no_undocumented_api_or_unknown_group_setting() {
     assert!(expected.len() >= 20, "{expected:?}");
     let mut configs = Vec::new();
     for (name, value) in &expected {
-        assert_eq!(defaults.get(name), Some(value), "{name}");
+        // Retries have a backoff here, and ten of them outlast a deploy.
+        let default = if name == "share.delivery.count.limit" {
+            "10"
+        } else {
+            value
+        };
+        assert_eq!(
+            defaults.get(name).map(String::as_str),
+            Some(default),
+            "{name}"
+        );
         configs.push(IncrementalAlterableConfig {
             name: name.as_str().into(),
             value: Some(value.as_str().into()),

@@ -271,7 +271,7 @@ fn consumers_retry_dead_letter_and_redrive_under_each_contract() {
         );
 
         redrive();
-        let resumed: &[_] = if contract.starts_with("pause") {
+        let resumed: &[_] = if matches!(contract, "key" | "partition") {
             &[(2, 4), (3, 1)]
         } else {
             &[(2, 4)]
