@@ -81,10 +81,7 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         ),
         Rule::LeadershipOnce => (ONE_LEADER, Replicated),
         Rule::StaleEntriesRemoved => (HISTORY, Replicated),
-        Rule::EntryOnceDurable => (
-            "an offset commit is visible to all later requests",
-            Replicated,
-        ),
+        Rule::EntryOnceDurable => ("the latest offset never decreases", Replicated),
         Rule::EntryTruncates => ("epoch entry does not start at the log end", Replicated),
         Rule::EntryBeforeBatch => (
             "replicated batch does not match the epoch history",

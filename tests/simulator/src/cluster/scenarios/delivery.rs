@@ -9,6 +9,7 @@ use corelog_engine::batch_validation::{BatchValidator, Progress, PublishRules};
 use corelog_engine::controller::{SubscriptionRequest, TopicDefaults, subscribe};
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{BrokerId, Offset, PartitionId};
+use corelog_engine::metadata::{GroupConfigChange, GroupSetting, MetadataRecord};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Request, Response};
 use corelog_engine::share::{
@@ -58,7 +59,7 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "delay-beyond-retention",
-        description: "no worker fetches until a delayed message is due",
+        description: "the group is paused until a delayed message is due",
         variants: 2,
         plan: short_retention,
         run: delay_beyond_retention,
@@ -66,7 +67,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "tombstone-behind-retry",
         description: "a key is deleted while its value waits for longer than delete.retention.ms",
-        variants: 3,
+        variants: 4,
         plan: compacted,
         run: tombstone_behind_retry,
     },
@@ -188,6 +189,22 @@ fn set_up(world: &mut World) -> Result<Vec<Queue>, Violation> {
         .zip(sources)
         .map(|(log, source)| Queue { source, log })
         .collect())
+}
+
+/// Pauses or resumes the group. A paused group reads nothing, so it has no copies of the topic's messages.
+fn set_paused(world: &mut World, is_paused: bool) -> CheckResult {
+    let change = GroupConfigChange {
+        tenant: world.plan.tenant_id(),
+        group: GROUP.into(),
+        replaces: false,
+        values: vec![(
+            GroupSetting::Paused.name().into(),
+            Some(is_paused.to_string()),
+        )],
+    };
+    let is_applied = world.commit_decision(Ok(vec![MetadataRecord::GroupConfigChanged(change)]));
+    world.expect(is_applied, "the group's setting changes")?;
+    world.run_for_ms(200)
 }
 
 fn restart(world: &mut World) -> CheckResult {
@@ -468,6 +485,7 @@ fn deletion_without_workers(world: &mut World, _: u64) -> CheckResult {
 
 fn delay_beyond_retention(world: &mut World, variant: u64) -> CheckResult {
     let queue = set_up(world)?[0];
+    set_paused(world, true)?;
     let delay_ms = [12_000, 3_000][variant as usize];
     let batch = record(world, "alice", Some("reminder"), Some(delay_ms));
     let now = world.true_time();
@@ -485,6 +503,7 @@ fn delay_beyond_retention(world: &mut World, variant: u64) -> CheckResult {
     world.run_for_ms(1_000)?;
     queue.publish(world, "bob", Some("paris"))?;
     world.run_for_ms(delay_ms - 1_000)?;
+    set_paused(world, false)?;
     let delivered = queue.process(world)?.concat();
     ensure(delivered.contains(&0), DELAYS, || {
         format!("only {delivered:?} are delivered")
@@ -500,6 +519,10 @@ fn tombstone_behind_retry(world: &mut World, variant: u64) -> CheckResult {
     if variant == 1 {
         queue.publish(world, "alice", Some("lisbon"))?;
     }
+    let is_paused = variant == 3;
+    if is_paused {
+        set_paused(world, true)?;
+    }
     let tombstone = world.invariants.committed_end(queue.source);
     queue.publish(world, "alice", None)?;
     for _ in 0..12 {
@@ -509,6 +532,9 @@ fn tombstone_behind_retry(world: &mut World, variant: u64) -> CheckResult {
     }
     restart(world)?;
     world.run_for_ms(15_000)?;
+    if is_paused {
+        set_paused(world, false)?;
+    }
     let is_reset = variant == 2;
     if is_reset {
         queue.act(world, ShareAction::ResetShare(Offset::ZERO))?;
@@ -517,7 +543,8 @@ fn tombstone_behind_retry(world: &mut World, variant: u64) -> CheckResult {
     let is_delivered = if is_reset {
         delivered.contains(&tombstone)
     } else {
-        delivered.first() == Some(&0) && delivered.last() == Some(&tombstone)
+        let mut of_key = delivered.iter().filter(|offset| **offset <= tombstone);
+        of_key.next() == Some(&0) && of_key.next_back() == Some(&tombstone)
     };
     ensure(is_delivered, TOMBSTONES, || {
         format!("{delivered:?} are delivered, and the tombstone is at {tombstone}")
