@@ -321,8 +321,8 @@ pub fn set_paused(
     let group = &arguments.group;
     let brokers = arguments.connection.discover()?;
     // The setting is accepted for any name, so a misspelled one would appear to be paused or resumed.
-    let group_type = describe(&brokers, group)?.group_type;
-    if is_paused && group_type != GroupType::Share {
+    let described = describe(&brokers, group)?;
+    if is_paused && described.group_type != GroupType::Share {
         return Err(Failure::new(format!(
             "group {} is not a share group; to pause it, stop its consumers",
             escape(group)
