@@ -37,7 +37,7 @@ pub enum GroupCommand {
     Resume(GroupArguments),
     /// List the keys or partitions of a share group that wait for a failed message.
     Paused(SubscriptionArguments),
-    /// Give up the failed message of a paused key or partition, so that its successors are delivered.
+    /// Give up the failed message of a paused key or partition, so that its successors are delivered, or cancel a delayed message.
     Skip(delivery::SkipArguments),
     /// Give up the dead letters of all paused keys that match a filter.
     SkipMatching(delivery::SkipMatchingArguments),

@@ -328,7 +328,7 @@ operations! {
         document: [forwarded().errors(&[404, 409])],
     }
 
-    /// Give up the failed message that blocks a key or a partition.
+    /// Give up the failed message that blocks a key or a partition, or cancel a delayed message.
     SkipKey: POST "/v1/groups/{group}/keys:skip" {
         call: skip_key(group: String),
         body: Json(share::SkipRequest<'_>),

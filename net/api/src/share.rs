@@ -192,6 +192,7 @@ pub struct SkipRequest<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub partition: Option<u32>,
     /// Skips the message only if it has this offset, so that a repeated request cannot skip the next one.
+    /// The offset of a delayed message cancels it, on any topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<u64>,
 }

@@ -45,7 +45,7 @@ pub struct SkipArguments {
     /// The paused partition, or the partition of the key.
     #[arg(short, long)]
     partition: Option<u32>,
-    /// Skip the message only if it has this offset.
+    /// Skip the message only if it has this offset. The offset of a delayed message cancels it.
     #[arg(long)]
     offset: Option<u64>,
     #[command(flatten)]

@@ -248,6 +248,28 @@ fn delayed_messages_wait_until_they_are_due(fixture: &Fixture) {
     );
 }
 
+fn delayed_message_is_canceled_by_its_offset(fixture: &Fixture) {
+    for order in ["none", "key", "partition"] {
+        let topic = format!("cancel-{order}");
+        let queue = Queue::create(fixture, &topic, 1, order);
+        let delayed = json!({ "message_key": "a", "payload": "tomorrow", "delay_ms": DAY_MS });
+        fixture.publish_json(&topic, json!([delayed, delayed]));
+        queue.expect_nothing();
+        let cancel = |offset: u64| json!({ "topic": topic, "partition": 0, "offset": offset });
+        assert_eq!(queue.error("keys:skip", cancel(2)), "not_paused");
+        for offset in [1, 0] {
+            wait::for_state(
+                || fixture.request("POST", &queue.path("keys:skip"), &cancel(offset)),
+                |(status, _)| *status == 200,
+            );
+            assert_eq!(queue.error("keys:skip", cancel(offset)), "not_paused");
+        }
+        fixture.publish(&topic, &[("a", "next")]);
+        fixture.ack(&topic, &queue.expect(&["next"]));
+        assert_eq!(queue.describe()["lag_records"], 0);
+    }
+}
+
 fn publish_to_each(fixture: &Fixture, topic: &str, partitions: usize, count: usize) {
     let messages = (0..partitions * count)
         .map(|index| json!({ "partition": index % partitions, "payload": "x" }));
@@ -390,6 +412,7 @@ fn run_cases(fixture: &Fixture) {
         failed_keys_wait_for_a_skip_or_a_reset,
         failed_partition_waits_for_a_skip,
         delayed_messages_wait_until_they_are_due,
+        delayed_message_is_canceled_by_its_offset,
         limits_hold_and_no_partition_starves,
         batch_that_expires_twice_is_retried_in_parts,
         messages_of_one_response_get_an_isolated_attempt,

@@ -185,9 +185,23 @@ pub(super) fn skip(
         return Ok(Offset(gap.first));
     }
     let hash = key_hash(key, cx);
+    // A delayed message that is named by its offset is canceled, whether or not it blocks a key.
+    if let Some(Offset(offset)) = expected
+        && let Some(parked) = state.parked.get(offset)
+        && parked.reason == Reason::Delayed
+        && parked.due_ms > cx.now.wall.0
+        && (key.is_none() || parked.key == hash)
+    {
+        // It was due before the clock stepped back.
+        if state.window.find(offset).is_some() {
+            return Err(Rejection::MessageLeased);
+        }
+        give_up(offset, state);
+        return Ok(Offset(offset));
+    }
     draining.prepare(state, cx);
-    // A delayed message is skipped only if it has successors here, or may have some in an added partition. An unchecked
-    // key may have an earlier message in a source, which is the one to skip.
+    // Otherwise, a delayed message is skipped only if it has successors here, or may have some in an added partition.
+    // An unchecked key may have an earlier message in a source, which is the one to skip.
     let delayed = state.parked.first_of(hash).filter(|first| {
         let may_block = state.parked.has_failure(*first) || draining.has_moved(key, cx);
         may_block && is_delayed_head(*first, state, cx.now.wall.0) && !draining.has_unchecked_keys()

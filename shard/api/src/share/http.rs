@@ -447,7 +447,7 @@ pub(crate) async fn skip_key(
     let problem = Problem::rejected(Rejection::NotPaused);
     Err(match offset {
         Some(offset) => problem.with_detail(format!(
-            "the message at offset {offset} does not block this key or partition, so nothing was skipped; list the paused keys"
+            "the message at offset {offset} neither blocks this key or partition nor waits for its delivery time in this group, so nothing was skipped; list the paused keys, or trace the message"
         )),
         None => problem,
     })
