@@ -69,7 +69,7 @@ requests! {
     }
 
     /// Gives up the failed or delayed message that blocks this key, or the partition if the key is `None`, and returns its offset.
-    /// If an offset is given, the message must have it. A delayed message with that offset need not block anything.
+    /// If an offset is given, the message must have it. A gap or a delayed message with that offset need not block anything yet.
     #[n(4)]
     Skip(#[n(0)] key: Option<ByteVec>, #[n(1)] offset: Option<Offset>) -> Offset {
         access: Access::Consume,

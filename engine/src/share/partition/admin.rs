@@ -185,14 +185,14 @@ pub(super) fn skip(
         return Ok(Offset(gap.first));
     }
     let hash = key_hash(key, cx);
-    // A delayed message that is named by its offset is canceled, whether or not it blocks a key.
+    // A gap or a delayed message that is named by its offset need not be the next of its key.
     if let Some(Offset(offset)) = expected
         && let Some(parked) = state.parked.get(offset)
-        && parked.reason == Reason::Delayed
-        && parked.due_ms > cx.now.wall.0
+        && (parked.reason == Reason::Lost
+            || (parked.reason == Reason::Delayed && parked.due_ms > cx.now.wall.0))
         && (key.is_none() || parked.key == hash)
     {
-        // It was due before the clock stepped back.
+        // The delayed message was due before the clock stepped back.
         if state.window.find(offset).is_some() {
             return Err(Rejection::MessageLeased);
         }

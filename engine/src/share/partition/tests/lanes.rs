@@ -41,8 +41,8 @@ fn messages_behind_a_dead_letter_outlive_the_retention() {
     }
 }
 
-#[test]
-fn message_that_is_lost_behind_its_key_pauses_it_until_a_skip() {
+/// Key `a` has a dead letter at offset 0, a copy of offset 1, a gap of two messages, and offset 4.
+fn gap_behind_dead_letter() -> World {
     let mut world = World::new(Contract::PauseKey);
     world.publish("aa");
     world.drain(reject());
@@ -55,6 +55,23 @@ fn message_that_is_lost_behind_its_key_pauses_it_until_a_skip() {
     world.is_congested = false;
     world.sleep(5_000);
     assert_eq!(lost(&mut world), [(true, 2, 2)]);
+    world
+}
+
+#[test]
+fn listed_gap_can_be_skipped_before_its_turn() {
+    let mut world = gap_behind_dead_letter();
+    let skip = ShareAction::Skip(None, Some(Offset(2)));
+    assert_eq!(world.handle(skip), Ok(ShareResponse::Skip(Offset(2))));
+    world.fail_over();
+    world.expect([]);
+    world.skip("a").unwrap();
+    assert_eq!(world.drain(Outcome::Ack), [1, 4]);
+}
+
+#[test]
+fn message_that_is_lost_behind_its_key_pauses_it_until_a_skip() {
+    let mut world = gap_behind_dead_letter();
     world.skip("a").unwrap();
     assert_eq!(world.skip("a"), Err(Rejection::NotPaused));
     world.publish("b");
