@@ -27,7 +27,7 @@ use corelog_wire::{
 };
 
 use crate::kafka::call::Call;
-use crate::produce::service::read_slot_map;
+use crate::service::catalog::read_slot_map;
 
 /// First version of FindCoordinator with a list of keys (KIP-699).
 const KEY_LIST_FROM: i16 = 4;

@@ -10,7 +10,7 @@ use corelog_engine::metadata::slots::{KeyCheck, SlotMap};
 use corelog_engine::time::Monotonic;
 use corelog_runtime::{clock, sleep};
 
-use crate::produce::service::read_slot_map;
+use crate::service::catalog::read_slot_map;
 use crate::shard::Shard;
 
 /// How often a producer's connection looks for cutovers, in milliseconds. The refresh follows one interval later, so that

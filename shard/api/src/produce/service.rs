@@ -28,7 +28,6 @@ use corelog_engine::ids::{PartitionId, PartitionIndex, Producer, TopicId};
 use corelog_engine::intake::{LARGE_PUBLISH_BYTES, is_group_full};
 use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::log::VerifiedBatch;
-use corelog_engine::metadata::slots::SlotMap;
 use corelog_engine::metadata::slots::{KeyCheck, KeyRouting};
 use corelog_engine::metadata::{Image, Setting, TopicSettings};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
@@ -43,7 +42,6 @@ use crate::mesh::{Owner, ToSupport};
 use crate::reservation::{Pool, Reservation};
 use crate::service::Service;
 use crate::service::catalog::named_topic_error;
-use crate::shard::Shard;
 use crate::shard::{AckTimer, PendingResponse};
 
 /// Bytes that batch validation decompresses before it yields.
@@ -696,13 +694,4 @@ impl Publisher<'_> {
             return (validator, progress);
         }
     }
-}
-
-/// Reads the cutovers of a topic that the caller has already found in the catalog. Returns `None` if the topic was deleted.
-pub fn read_slot_map<T>(
-    shard: &Shard,
-    topic: TopicId,
-    read: impl FnOnce(Option<&SlotMap>) -> T,
-) -> Option<T> {
-    shard.image(|image| image.topic(topic).map(|_| read(image.slot_map(topic))))
 }

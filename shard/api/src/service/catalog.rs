@@ -3,12 +3,15 @@
 use std::collections::BTreeMap;
 
 use corelog_engine::catalog::{Catalog, TopicRef};
+use corelog_engine::ids::TopicId;
+use corelog_engine::metadata::slots::SlotMap;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_runtime::tenants::{ENTRIES_PER_POLL, consume_budget};
 
 use super::Service;
 use super::access::check_action;
+use crate::shard::Shard;
 
 /// A catalog whose decisions on a long list of topics were made in advance ([`Service::catalog_of`]).
 pub struct CheckedCatalog<'a> {
@@ -110,4 +113,13 @@ pub(crate) fn named_topic_error(name: &str, rejection: Rejection) -> DetailedRej
         _ => format!("topic {name:.249}: {rejection}"),
     };
     DetailedRejection::new(rejection, detail)
+}
+
+/// Reads the cutovers of a topic that the caller has already found in the catalog. Returns `None` if the topic was deleted.
+pub fn read_slot_map<T>(
+    shard: &Shard,
+    topic: TopicId,
+    read: impl FnOnce(Option<&SlotMap>) -> T,
+) -> Option<T> {
+    shard.image(|image| image.topic(topic).map(|_| read(image.slot_map(topic))))
 }
