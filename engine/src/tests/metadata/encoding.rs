@@ -267,7 +267,7 @@ fn truncated_or_corrupt_identity_file_is_rejected() {
 
 #[test]
 fn other_data_directory_version_is_reported_regardless_of_contents() {
-    for version in [1, 2, 3, 4, 6] {
+    for version in [1, 2, 3, 4, 5, 7] {
         let mut bytes = identity().encode();
         bytes[8] = version;
         bytes.extend_from_slice(&[1; 100]);
