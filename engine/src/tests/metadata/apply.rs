@@ -13,7 +13,8 @@ use crate::ids::{
 };
 use crate::invariants::Checker;
 use crate::metadata::{
-    Applied, ApplyError, Image, Leadership, MetadataRecord, Replica, VoterSet, group_partition,
+    Applied, ApplyError, Durability, Image, Leadership, MetadataRecord, Replica, VoterSet,
+    group_partition,
 };
 use crate::tenant::DEFAULT_TENANT;
 
@@ -43,7 +44,10 @@ fn check_invariants(image: &Image) {
         for set in [VoterSet::Established, VoterSet::Assigned, VoterSet::Elected] {
             let zone = |voter: &Replica| image.broker(voter.broker).unwrap().zone.clone();
             let zones: BTreeSet<_> = partition.voters(set).map(zone).collect();
-            assert_eq!(zones.len(), partition.voters(set).count(), "zones of {id}");
+            // The weaker durabilities let voters share a zone.
+            if image.topic(id.topic).unwrap().settings.durability == Durability::TwoZones {
+                assert_eq!(zones.len(), partition.voters(set).count(), "zones of {id}");
+            }
             assert!(!zones.is_empty(), "{id} has no voters");
         }
         for replica in partition
