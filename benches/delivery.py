@@ -88,7 +88,7 @@ def busy_key():
         load(corelog.bootstrap, "publish", records=records, keys=1, record_bytes=100)
         started = time.monotonic()
         run(ARGUMENTS.release / "corelog", "consume", "load", "--share", f"--group={next(GROUPS)}", "--from=earliest",
-            f"--max-records={records}", f"--bootstrap={corelog.bootstrap}")
+            f"--max-records={records}", "--format=json", f"--bootstrap={corelog.bootstrap}")
         rate = records / (time.monotonic() - started)
     row("100-byte messages", f"{rate:,.0f}", target="10,000", is_met=rate >= 10_000)
 
