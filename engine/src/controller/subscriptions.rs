@@ -199,7 +199,7 @@ fn change_redrive(image: &Image, retry_topic: TopicId, change: RedriveChange) ->
 /// For the same reason, it may use the reserve of `partitions_per_broker_max`.
 ///
 /// # Errors
-/// See [`create_topic`].
+/// See [`create_topic`](super::create_topic).
 pub fn create_dead_letter_topic(
     image: &Image,
     retry_topic: TopicId,
