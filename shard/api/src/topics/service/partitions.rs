@@ -73,30 +73,30 @@ impl Partitions<'_> {
         };
         let sent = self.service.authorize_and_send(partition, request);
         let deletion = if sent.is_ok() { deletion } else { None };
-        let entry = deletion.map(|(id, before)| {
+        let deletion = deletion.map(|(id, before)| {
             let topic = self.service.audit_name(id.topic);
             let index = id.partition;
-            let before = before.map_or("the high watermark".into(), |offset| {
+            let limit = before.map_or("the high watermark".into(), |offset| {
                 format!("offset {offset}")
             });
-            self.service.begin_audit(
+            let entry = self.service.begin_audit(
                 "delete_records",
-                format_args!("partition {topic}-{index} before {before}"),
-            )
+                format_args!("partition {topic}-{index} before {limit}"),
+            );
+            // Boxed, because a request can hold one of these futures for each partition of a topic.
+            Box::new((entry, self.service.across_cluster(), id, before))
         });
-        let purge = deletion.map(|deletion| (self.service.across_cluster(), deletion));
         async move {
             let mut response = sent?.await;
-            if let Some((service, (id, before))) = purge
-                && let Ok(Response::RecordsDeleted(log_start)) = response
-            {
-                // Retention may have deleted more than was asked for, and that remains a loss.
-                let end = log_start.min(before.unwrap_or(log_start));
-                response = Box::pin(purge_share_groups(&service, id, end))
-                    .await
-                    .and(response);
-            }
-            if let Some(entry) = entry {
+            if let Some(deletion) = deletion {
+                let (entry, service, id, before) = *deletion;
+                if let Ok(Response::RecordsDeleted(log_start)) = response {
+                    // Retention may have deleted more than was asked for, and that remains a loss.
+                    let end = log_start.min(before.unwrap_or(log_start));
+                    response = Box::pin(purge_share_groups(&service, id, end))
+                        .await
+                        .and(response);
+                }
                 entry.finish(response.as_ref().err().copied());
             }
             O::response(response?).ok_or(Rejection::NotLeader)
