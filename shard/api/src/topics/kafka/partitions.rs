@@ -1,5 +1,7 @@
 //! Partition administration: CreatePartitions, DeleteRecords.
 
+use std::collections::BTreeMap;
+
 use corelog_engine::operation::DeleteRecords;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::TopicAccess;
@@ -60,25 +62,27 @@ pub(crate) async fn delete_records(
     call: &Call,
     request: DeleteRecordsRequest,
 ) -> DeleteRecordsResponse {
-    let operations = request.topics.iter().flat_map(|topic| {
+    let entries = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|entry| {
             let partition = call.service.partitions().find_for(
                 TopicAccess::Delete,
                 &topic.name,
                 entry.partition_index,
             )?;
-            Ok(DeleteRecords(
-                partition,
-                delete_before_offset(entry.offset)?,
-            ))
+            Ok((partition, delete_before_offset(entry.offset)?))
         })
     });
-    let mut results = call
-        .service
-        .partitions()
-        .call_each(operations)
-        .await
-        .into_iter();
+    let entries: Vec<Result<_, Rejection>> = entries.collect();
+    // As in Kafka, the last entry of a partition applies. Each repetition would otherwise purge all of its share groups again.
+    let deletions = BTreeMap::from_iter(entries.iter().flatten().copied());
+    let operations = deletions
+        .iter()
+        .map(|(partition, before)| Ok(DeleteRecords(*partition, *before)));
+    let outcomes = call.service.partitions().call_each(operations).await;
+    let outcomes = BTreeMap::from_iter(deletions.into_keys().zip(outcomes));
+    let mut results = entries
+        .into_iter()
+        .map(|entry| entry.and_then(|(partition, _)| outcomes[&partition]));
     let mut response = DeleteRecordsResponse::default();
     for topic in request.topics {
         let entries = topic.partitions.iter().zip(&mut results);
