@@ -71,6 +71,7 @@ fn late_acknowledgment_does_not_settle_a_redelivery() {
 #[test]
 fn acknowledgment_and_next_lease_share_a_write() {
     const FETCHES: i64 = 100;
+    const ROUNDS_MAX: i64 = 10;
     let broker = Broker::start_with(|options| options.cores = 1);
     let cluster = Cluster {
         clock: broker.clock,
@@ -78,23 +79,31 @@ fn acknowledgment_and_next_lease_share_a_write() {
     };
     let fixture = Fixture { cluster };
     let [mut member, _] = members(&fixture, "jobs", "none");
-    member.publish(FETCHES as usize);
+    member.publish((FETCHES * ROUNDS_MAX) as usize);
     assert_eq!(member.acquire(1), [(0, 1)]);
     let mut http = fixture.broker().http().unwrap();
     let mut writes = || http.counter("corelog_disk_writes_total").unwrap() as i64;
-    let before = writes();
-    // New connections count as another tenant for a moment.
-    fixture
-        .cluster
-        .clock
-        .advance(std::time::Duration::from_secs(1));
-    for offset in 0..FETCHES {
-        let fetched = partition(member.fetch(1, &[range(offset, offset, &[ACCEPT])]));
-        assert_eq!(fetched.acknowledge_error_code, ErrorCode::NONE);
-        assert_eq!(acquired(&fetched), [(offset + 1, 1)]);
+    // Writes are shared only while no other tenant is active. New connections count as another tenant for a moment, and
+    // the broker may notice that activity only after the clock has advanced.
+    let mut counts = Vec::new();
+    for round in 0..ROUNDS_MAX {
+        let before = writes();
+        fixture
+            .cluster
+            .clock
+            .advance(std::time::Duration::from_secs(1));
+        for offset in round * FETCHES..(round + 1) * FETCHES {
+            let fetched = partition(member.fetch(1, &[range(offset, offset, &[ACCEPT])]));
+            assert_eq!(fetched.acknowledge_error_code, ErrorCode::NONE);
+            assert_eq!(acquired(&fetched), [(offset + 1, 1)]);
+        }
+        let written = writes() - before;
+        if written < FETCHES * 3 / 2 {
+            return;
+        }
+        counts.push(written);
     }
-    let written = writes() - before;
-    assert!(written < FETCHES * 3 / 2, "{written} writes");
+    panic!("writes of each round: {counts:?}");
 }
 
 #[test]
