@@ -8,9 +8,9 @@ use corelog_harness::{http, message_api};
 use corelog_steps::kafka::{TOPIC, admin_requests};
 use corelog_wire::{
     AlterConfigsRequest, AlterConfigsResource, AlterableConfig, CreatePartitionsAssignment,
-    CreatePartitionsRequest, CreatePartitionsTopic, DescribeConfigsRequest,
-    DescribeConfigsResource, ErrorCode, IncrementalAlterConfigsRequest,
-    IncrementalAlterConfigsResource, IncrementalAlterableConfig,
+    CreatePartitionsRequest, CreatePartitionsTopic, DeleteRecordsPartition, DeleteRecordsRequest,
+    DeleteRecordsTopic, DescribeConfigsRequest, DescribeConfigsResource, ErrorCode,
+    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource, IncrementalAlterableConfig,
 };
 
 use super::{Fixture, VirtualNodes};
@@ -184,4 +184,30 @@ fn new_partition_can_be_assigned_to_any_advertised_node() {
 fn admin_requests_behave_as_in_kafka() {
     let broker = Broker::start();
     admin_requests::check(&broker.kafka_address());
+}
+
+#[test]
+fn only_the_last_deletion_of_a_partition_applies_and_has_a_result() {
+    let mut fixture = Fixture::start();
+    fixture.publish(10);
+    for (offsets, expected) in [
+        ([7, -5], (ErrorCode::OFFSET_OUT_OF_RANGE, -1)),
+        ([7, 3], (ErrorCode::NONE, 3)),
+    ] {
+        let topics = offsets.map(|offset| DeleteRecordsTopic {
+            name: TOPIC.into(),
+            partitions: vec![DeleteRecordsPartition {
+                partition_index: 0,
+                offset,
+            }],
+        });
+        let request = DeleteRecordsRequest {
+            topics: topics.into(),
+            timeout_ms: 30_000,
+        };
+        let response = fixture.kafka.request(&request, 2).unwrap();
+        let results = response.topics.iter().flat_map(|topic| &topic.partitions);
+        let results = results.map(|result| (result.error_code, result.low_watermark));
+        assert_eq!(Vec::from_iter(results), [expected]);
+    }
 }

@@ -62,34 +62,32 @@ pub(crate) async fn delete_records(
     call: &Call,
     request: DeleteRecordsRequest,
 ) -> DeleteRecordsResponse {
-    let entries = request.topics.iter().flat_map(|topic| {
-        topic.partitions.iter().map(|entry| {
-            let partition = call.service.partitions().find_for(
-                TopicAccess::Delete,
-                &topic.name,
-                entry.partition_index,
-            )?;
-            Ok((partition, delete_before_offset(entry.offset)?))
+    // As in Kafka, only the last entry of a partition applies and has a result.
+    let mut topics: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
+    for topic in request.topics {
+        let entries = topic.partitions.iter();
+        let offsets = topics.entry(topic.name).or_default();
+        offsets.extend(entries.map(|entry| (entry.partition_index, entry.offset)));
+    }
+    let operations = topics.iter().flat_map(|(name, offsets)| {
+        offsets.iter().map(move |(index, offset)| {
+            let partitions = call.service.partitions();
+            let partition = partitions.find_for(TopicAccess::Delete, name, *index)?;
+            Ok(DeleteRecords(partition, delete_before_offset(*offset)?))
         })
     });
-    let entries: Vec<Result<_, Rejection>> = entries.collect();
-    // As in Kafka, the last entry of a partition applies. Each repetition would otherwise purge all of its share groups again.
-    let deletions = BTreeMap::from_iter(entries.iter().flatten().copied());
-    let operations = deletions
-        .iter()
-        .map(|(partition, before)| Ok(DeleteRecords(*partition, *before)));
-    let outcomes = call.service.partitions().call_each(operations).await;
-    let outcomes = BTreeMap::from_iter(deletions.into_keys().zip(outcomes));
-    let mut results = entries
-        .into_iter()
-        .map(|entry| entry.and_then(|(partition, _)| outcomes[&partition]));
+    let mut results = call
+        .service
+        .partitions()
+        .call_each(operations)
+        .await
+        .into_iter();
     let mut response = DeleteRecordsResponse::default();
-    for topic in request.topics {
-        let entries = topic.partitions.iter().zip(&mut results);
-        let partitions =
-            entries.map(|(entry, result)| delete_records_result(entry.partition_index, result));
+    for (name, offsets) in topics {
+        let entries = offsets.into_keys().zip(&mut results);
+        let partitions = entries.map(|(index, result)| delete_records_result(index, result));
         response.topics.push(DeleteRecordsTopicResult {
-            name: topic.name,
+            name,
             partitions: partitions.collect(),
         });
     }
