@@ -7,7 +7,7 @@ use minicbor::{Decode, Encode};
 
 use super::{
     ConsumerFailure, Correction, FindCopies, FoundCopies, Holder, InspectedMessage, Inspection,
-    KeyQuery, Outcome, PausedKey, RedriveCandidate, SessionEnd, SessionId, Settled, Settlement,
+    KeyQuery, Outcome, PausedKey, RedriveCandidate, SessionEnd, SessionLeases, Settled, Settlement,
     ShareStatus, UnfinishedKeys, WorkerReservation, WorkerState,
 };
 use crate::ids::{Offset, PartitionId, PartitionIndex};
@@ -46,7 +46,7 @@ requests! {
 
     /// Ends the leases of a Kafka share session.
     #[n(1)]
-    EndSession(#[n(0)] session: SessionId, #[n(1)] end: SessionEnd) -> () {
+    EndSession(#[n(0)] leases: SessionLeases, #[n(1)] end: SessionEnd) -> () {
         access: Access::Consume,
         retry: RetrySafety::Idempotent,
         needs_writable_log: true,

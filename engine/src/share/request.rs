@@ -1,7 +1,7 @@
 //! The arguments and the results of requests to the leader of a retry log. Offsets refer to the source partition.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -242,6 +242,27 @@ pub struct SourcePosition {
     /// The offset.
     #[n(1)]
     pub offset: Offset,
+}
+
+/// The leases that end with a share session.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum SessionLeases {
+    /// All that were granted under this id.
+    #[n(0)]
+    All(#[n(0)] SessionId),
+    /// Those of one connection. A later connection may hold others under the same session id.
+    #[n(1)]
+    Listed(#[n(0)] BTreeSet<LeaseId>),
+}
+
+impl SessionLeases {
+    /// Whether the lease `id`, which was granted to `session`, is one of them.
+    pub(crate) fn contains(&self, id: LeaseId, session: Option<SessionId>) -> bool {
+        match self {
+            Self::All(ended) => session == Some(*ended),
+            Self::Listed(ids) => session.is_some() && ids.contains(&id),
+        }
+    }
 }
 
 /// Why a share session ended.

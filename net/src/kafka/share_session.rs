@@ -100,12 +100,14 @@ impl ShareSession {
         &self.partitions
     }
 
-    /// The retry log of each partition that has unacknowledged messages.
-    pub fn logs(&self) -> BTreeMap<PartitionKey, PartitionId> {
-        self.deliveries
-            .iter()
-            .map(|((key, _), delivery)| (*key, delivery.log))
-            .collect()
+    /// The retry log and the leases of each partition that has unacknowledged messages.
+    pub fn leases(&self) -> BTreeMap<(PartitionKey, PartitionId), BTreeSet<LeaseId>> {
+        let mut leases: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
+        for ((key, _), delivery) in &self.deliveries {
+            let ids = leases.entry((*key, delivery.log)).or_default();
+            ids.insert(delivery.lease);
+        }
+        leases
     }
 
     /// The partitions that the client still fetches from, and of which it holds a running lease.

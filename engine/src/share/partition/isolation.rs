@@ -28,7 +28,7 @@ use super::state::State;
 use crate::ids::PartitionId;
 use crate::mutations::{Rule, holds};
 use crate::share::{
-    CallResult, CallToken, SessionId, ShareContext, WorkerId, WorkerReservation, WorkerState,
+    CallResult, CallToken, SessionLeases, ShareContext, WorkerId, WorkerReservation, WorkerState,
 };
 use crate::time::Monotonic;
 
@@ -241,10 +241,10 @@ impl Isolation {
         }
     }
 
-    /// Records that the worker of `session` may have crashed. Must be called before its leases end.
-    pub fn on_session_ended(&mut self, session: SessionId, state: &State, now: Monotonic) {
+    /// Records that the worker that holds `ended` may have crashed. Must be called before they end.
+    pub fn on_session_ended(&mut self, ended: &SessionLeases, state: &State, now: Monotonic) {
         let mut leases = state.window.leased().map(|leased| leased.lease);
-        if let Some(lease) = leases.find(|lease| lease.session == Some(session))
+        if let Some(lease) = leases.find(|lease| ended.contains(lease.id, lease.session))
             && let Some(worker) = lease.worker
         {
             self.departures.insert(worker, now);

@@ -459,11 +459,11 @@ impl SharePartition {
                 &mut self.buffers.copies,
                 cx,
             )),
-            ShareAction::EndSession(session, end) => {
+            ShareAction::EndSession(leases, end) => {
                 // The worker may have crashed. Its fetches that still wait on other brokers must not get a suspect.
                 self.isolation
-                    .on_session_ended(session, state, cx.now.monotonic);
-                settlement::end_session(session, end, state, cx);
+                    .on_session_ended(&leases, state, cx.now.monotonic);
+                settlement::end_session(&leases, end, state, cx);
                 ShareResponse::EndSession(())
             }
             ShareAction::DescribeShare => ShareResponse::DescribeShare(self.describe(cx)),

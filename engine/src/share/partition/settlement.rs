@@ -22,7 +22,7 @@ use crate::limits::{DELAY_MS_MAX, LEASE_MS};
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::{
-    ERROR_BYTES_MAX, ErrorClass, Failure, Holder, Outcome, SessionEnd, SessionId, Settled,
+    ERROR_BYTES_MAX, ErrorClass, Failure, Holder, Outcome, SessionEnd, SessionLeases, Settled,
     Settlement, ShareContext,
 };
 
@@ -368,7 +368,7 @@ pub(super) fn expire_leases(state: &mut State, budget: &mut Budget, cx: &mut Sha
 /// The attempts count even after an orderly close, because a worker that exits on a poison message
 /// usually closes its consumer.
 pub(super) fn end_session(
-    session: SessionId,
+    leases: &SessionLeases,
     end: SessionEnd,
     state: &mut State,
     cx: &mut ShareContext,
@@ -379,7 +379,7 @@ pub(super) fn end_session(
     let leased = state
         .window
         .leased()
-        .filter(|leased| leased.lease.session == Some(session));
+        .filter(|leased| leases.contains(leased.lease.id, leased.lease.session));
     let mut all = Vec::from_iter(leased.map(Held::new));
     all.sort_unstable_by_key(|held| held.first);
     for held in all {

@@ -343,6 +343,25 @@ fn new_leader_ends_the_leases_that_librdkafka_has_abandoned() {
 }
 
 #[test]
+fn disconnect_of_librdkafka_releases_only_the_records_of_that_connection() {
+    let fixture = Fixture::standalone();
+    let [mut other, _] = members(&fixture, "jobs", "none");
+    let mut half_open = librdkafka(&fixture, 0, "jobs");
+    assert_eq!(half_open.acquire(1), [(0, 1)]);
+    let mut successor = librdkafka(&fixture, 0, "jobs");
+    assert_eq!(successor.acquire(2), [(0, 2), (1, 1)]);
+    other.publish(1);
+    assert_eq!(half_open.acquire(1), [(2, 1)]);
+
+    drop(half_open);
+    assert_eq!(other.acquire(1), [(2, 2)]);
+    assert_eq!(
+        successor.acknowledge(&[range(0, 1, &[ACCEPT])]),
+        ErrorCode::NONE
+    );
+}
+
+#[test]
 fn stopping_broker_waits_for_a_consumer_that_renews() {
     let mut fixture = Fixture::zones();
     members(&fixture, "jobs", "partition");

@@ -2,7 +2,7 @@ use corelog_batch::headers;
 
 use super::*;
 use crate::limits::DELAY_MS_MAX;
-use crate::share::{ConsumerFailure, LeaseId, SessionEnd, SessionId};
+use crate::share::{ConsumerFailure, LeaseId, SessionEnd, SessionId, SessionLeases};
 
 const STALE: Result<Settled, Rejection> = Err(Rejection::StaleReceipt);
 
@@ -188,7 +188,10 @@ fn ordered_lease_outlives_a_lost_connection() {
             world.use_session(1);
             let [held] = world.expect([0]);
             world
-                .handle(ShareAction::EndSession(SessionId(1), end))
+                .handle(ShareAction::EndSession(
+                    SessionLeases::All(SessionId(1)),
+                    end,
+                ))
                 .unwrap();
             world.use_session(2);
             let is_kept = contract.is_ordered() && end == SessionEnd::Disconnected;

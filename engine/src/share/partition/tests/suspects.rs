@@ -1,7 +1,7 @@
 use super::*;
 use crate::ids::{PartitionIndex, TopicId};
 use crate::share::{
-    CallResponse, SessionEnd, SessionId, ShareCall, WorkerReservation, WorkerState,
+    CallResponse, SessionEnd, SessionId, SessionLeases, ShareCall, WorkerReservation, WorkerState,
 };
 
 const WORKER: WorkerId = WorkerId(1);
@@ -229,7 +229,7 @@ fn worker_that_left_with_unsettled_messages_cannot_be_claimed() {
     world.use_session(1);
     world.publish("a");
     world.expect([0]);
-    let close = ShareAction::EndSession(SessionId(1), SessionEnd::Closed);
+    let close = ShareAction::EndSession(SessionLeases::All(SessionId(1)), SessionEnd::Closed);
     world.handle(close).unwrap();
     assert_eq!(
         reserve(&mut world, 1, Some(WORKER)),

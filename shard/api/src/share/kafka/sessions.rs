@@ -5,7 +5,7 @@
 //!    principal no access to that member's deliveries.
 //! 2. A request removes its session from the table and puts it back when it completes. Requests with a
 //!    session run one at a time, at the head of the response queue.
-//! 3. A session that is dropped reports a disconnect to the retry logs of its deliveries, unless a later one can take them over.
+//! 3. A session that is dropped reports a disconnect to the retry logs of its deliveries.
 //! 4. The core counts each session that held a running lease after its last request. A controlled shutdown waits for them.
 
 use std::cell::{Cell, RefCell};
@@ -15,7 +15,7 @@ use std::rc::Rc;
 
 use corelog_engine::ids::PartitionId;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::share::{EndSession, SessionEnd, SessionId};
+use corelog_engine::share::{EndSession, SessionEnd, SessionId, SessionLeases};
 use corelog_net::kafka::group_heartbeats::SHARE_MEMBER_ID_BYTES_MAX;
 use corelog_net::kafka::share_fetch::PartitionKey;
 use corelog_net::kafka::share_pace::EarlyResponses;
@@ -79,14 +79,14 @@ impl OpenSession {
             return;
         };
         // The request may acknowledge the session's own deliveries.
-        taken_over.extend(self.state.logs().into_keys());
+        taken_over.extend(self.state.leases().into_keys().map(|(key, _)| key));
         taken_over.retain(|key| self.state.partitions().contains(key));
         let added = logs.iter().filter(|(_, key)| !taken_over.contains(*key));
         let added = Vec::from_iter(added.map(|(log, key)| (*log, *key)));
-        let id = self.id;
+        let all = SessionLeases::All(self.id);
         let operations = added
             .iter()
-            .map(|(log, _)| (*log, EndSession(id, SessionEnd::Closed)));
+            .map(|(log, _)| (*log, EndSession(all.clone(), SessionEnd::Closed)));
         let results = self.call.service.share_groups().call_each(operations).await;
         for ((log, key), result) in added.into_iter().zip(results) {
             if result.is_ok() {
@@ -116,12 +116,9 @@ impl OpenSession {
     /// Ends the leases. Those that cannot be reached expire instead.
     fn end(&mut self, is_closed: bool) -> Option<impl Future<Output = ()> + use<>> {
         let state = take(&mut self.state);
-        let mut logs = state.logs();
-        if self.taken_over.is_some() {
-            // The member's session on the new leader has the same id, and may hold leases of its own.
-            logs.retain(|key, _| led_partition(&self.call, *key).is_ok());
-        }
-        let operations = Vec::from_iter(logs.into_iter().map(|(key, log)| {
+        // Only these end, because a half-open connection can outlast the start of a successor with the same session id.
+        let leases = state.leases();
+        let operations = Vec::from_iter(leases.into_iter().map(|((key, log), ids)| {
             // The Java client also closes a session whose partitions have moved, while the application
             // is still processing their records.
             let is_finished = is_closed
@@ -132,7 +129,7 @@ impl OpenSession {
             } else {
                 SessionEnd::Disconnected
             };
-            (log, EndSession(self.id, end))
+            (log, EndSession(SessionLeases::Listed(ids), end))
         }));
         let service = self.call.service.clone();
         (!operations.is_empty()).then_some(async move {
@@ -144,9 +141,7 @@ impl OpenSession {
 impl Drop for OpenSession {
     fn drop(&mut self) {
         self.set_busy(false);
-        // A half-open connection can outlast the start of its successor, whose leases have the same session id.
-        if self.taken_over.is_none()
-            && !self.call.shard.is_stopping()
+        if !self.call.shard.is_stopping()
             && let Some(ending) = self.end(false)
         {
             spawn_local(ending).detach();

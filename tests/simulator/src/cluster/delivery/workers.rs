@@ -172,7 +172,7 @@ impl World {
         self.send_action(
             client,
             (log, route),
-            ShareAction::EndSession(session, end),
+            ShareAction::EndSession(share::SessionLeases::All(session), end),
             Purpose::Other,
         );
     }
