@@ -42,6 +42,7 @@ public class Worker {
             "share.acknowledgement.mode", "explicit",
             // The records of a poll share one lease of 30 seconds. Raise this if they are quick to process.
             "max.poll.records", 1,
+            // Without this, records of other brokers wait in the client while it is busy.
             "share.acquire.mode", "record_limit");
         var text = new StringDeserializer();
         try (var database = DriverManager.getConnection("jdbc:sqlite:ledger.db");

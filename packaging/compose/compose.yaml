@@ -15,7 +15,7 @@ x-container: &container
 x-broker: &broker
   <<: *container
   command: [serve]
-  stop_grace_period: 2m
+  stop_grace_period: 5m
   # A broker derives its memory budgets from this limit.
   mem_limit: ${BROKER_MEMORY:-2g}
   secrets: [cluster-secret, operator-password, ca.pem, broker.pem, broker.key]

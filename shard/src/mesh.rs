@@ -139,7 +139,7 @@ pub enum ToCore {
     IsHandingOver(PartitionId, LeaderEpoch, Reply<bool>),
     /// Queries when the core last redirected a Kafka client or received an HTTP publish.
     LastNeeded(Reply<Monotonic>),
-    /// Queries the number of share sessions whose consumers are processing records.
+    /// Queries the number of share sessions that are processing records of a partition whose leader has moved or is about to.
     BusyShareSessions(Reply<usize>),
     /// Queries whether the core has no files or in-flight operations left for a deleted topic.
     IsTopicReleased(TopicId, Reply<bool>),

@@ -20,7 +20,7 @@ use corelog_engine::effect::{Effect, Effects, Event};
 use corelog_engine::failover::FailoverTracker;
 use corelog_engine::fairness::Share;
 use corelog_engine::health::ClusterView;
-use corelog_engine::ids::{BrokerId, CoreIndex};
+use corelog_engine::ids::{BrokerId, CoreIndex, PartitionId};
 use corelog_engine::intake::Intake;
 use corelog_engine::lag::LagHistory;
 use corelog_engine::metadata::{Config, DemotionCause, Image, MetadataRecord};
@@ -149,8 +149,8 @@ pub struct Shard {
     pub failovers: RefCell<FailoverTracker>,
     /// See [`ToCore::LastNeeded`].
     pub last_needed_at: Cell<Monotonic>,
-    /// See [`ToCore::BusyShareSessions`].
-    pub busy_share_sessions: Cell<usize>,
+    /// For each open share session, the source partitions of its unacknowledged records and the end of their leases.
+    pub share_holds: RefCell<HashMap<u64, Vec<(PartitionId, Monotonic)>>>,
     /// The counters of the Kafka and HTTP APIs.
     pub counters: Rc<ShardCounters>,
 }
@@ -210,7 +210,7 @@ impl Shard {
             audit,
             failovers: RefCell::default(),
             last_needed_at: Cell::default(),
-            busy_share_sessions: Cell::default(),
+            share_holds: RefCell::default(),
             counters: Rc::clone(&context.counters),
             context,
         });
@@ -522,7 +522,7 @@ impl Shard {
                 let _ = reply.send(replica.is_some_and(|led| led.is_leaving_epoch(epoch, now)));
             }
             ToCore::LastNeeded(reply) => drop(reply.send(self.last_needed_at.get())),
-            ToCore::BusyShareSessions(reply) => drop(reply.send(self.busy_share_sessions.get())),
+            ToCore::BusyShareSessions(reply) => drop(reply.send(self.busy_share_sessions())),
             ToCore::IsTopicReleased(topic, reply) => {
                 let is_released = self.context.state.borrow().is_topic_removed(topic);
                 let _ = reply.send(is_released);
@@ -739,6 +739,26 @@ impl Shard {
     pub fn is_leaving(&self) -> bool {
         let id = self.settings().broker;
         self.is_stopping() || self.image(|image| image.broker(id).is_some_and(|own| own.stopping))
+    }
+
+    /// See [`ToCore::BusyShareSessions`].
+    fn busy_share_sessions(&self) -> usize {
+        let now = self.now().monotonic;
+        let broker = self.settings().broker;
+        let is_leaving = self.is_leaving();
+        let has_moved = |id| {
+            self.image(|image| {
+                image
+                    .partition(id)
+                    .is_some_and(|partition| partition.leader != broker)
+            })
+        };
+        let holds = self.share_holds.borrow();
+        let busy = holds.values().filter(|held| {
+            held.iter()
+                .any(|&(id, until)| until > now && (is_leaving || has_moved(id)))
+        });
+        busy.count()
     }
 }
 

@@ -110,13 +110,17 @@ impl ShareSession {
         leases
     }
 
-    /// The partitions that the client still fetches from, and of which it holds a running lease.
-    pub fn held_partitions(&self, now: Monotonic) -> BTreeSet<PartitionKey> {
-        self.deliveries
-            .iter()
-            .filter(|((key, _), delivery)| delivery.expires > now && self.partitions.contains(key))
-            .map(|((key, _), _)| *key)
-            .collect()
+    /// The source partitions that the client still fetches from and of which it holds a running lease, each with the end of its
+    /// last lease.
+    pub fn held_partitions(&self, now: Monotonic) -> BTreeMap<PartitionKey, Monotonic> {
+        let mut held = BTreeMap::new();
+        for ((key, _), delivery) in &self.deliveries {
+            if delivery.expires > now && self.partitions.contains(key) {
+                let until = held.entry(*key).or_insert(now);
+                *until = delivery.expires.max(*until);
+            }
+        }
+        held
     }
 
     /// An estimate of the session's memory, for half-full tree nodes.

@@ -51,6 +51,9 @@ pub enum ControllerMessage {
     /// To any broker: an operator's request for its drives. Sent only to a broker whose health lists drives.
     #[n(45)]
     Drives(#[n(0)] DriveRequest),
+    /// From a stopping broker to any broker: a request for the number of its share sessions that are being handed over.
+    #[n(46)]
+    BusyShareSessions,
 }
 
 /// The response to a [`ControllerMessage`].
@@ -89,6 +92,9 @@ pub enum ControllerResponse {
     /// The result of a request for drives.
     #[n(45)]
     Drives(#[n(0)] DriveResult),
+    /// The number of share sessions that are processing records of a partition whose leader has moved or is about to.
+    #[n(46)]
+    BusyShareSessions(#[n(0)] u64),
 }
 
 /// Encodes a message.

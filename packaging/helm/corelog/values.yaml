@@ -99,8 +99,8 @@ serviceAccount:
 
 clusterDomain: cluster.local
 # The following values apply to the brokers.
-# An evicted broker waits until it can be stopped, for all but the last 60 s of this period.
-terminationGracePeriodSeconds: 300
+# An evicted broker waits until it can be stopped, for all but the last 300 s of this period.
+terminationGracePeriodSeconds: 540
 priorityClassName: ""
 nodeSelector: {}
 tolerations: []

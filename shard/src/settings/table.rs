@@ -114,7 +114,7 @@ settings! {
     peer_round_trip_ms: u64 = 0, range 0..=PEER_ROUND_TRIP_MS_MAX;
     /// How long a stopping broker may take to move its leaders and clients to other brokers, in milliseconds. With 0, they fail over
     /// after it has exited.
-    shutdown_handover_ms: u64 = 30_000;
+    shutdown_handover_ms: u64 = 240_000;
     /// TLS on all client listeners: `off`, `optional` (TLS and plaintext on the same ports) or `required`.
     tls: TlsMode = TlsMode::Off;
     /// PEM file with the certificate of this broker, followed by any intermediates. All TLS files are reloaded when they change.

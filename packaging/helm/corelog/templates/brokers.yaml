@@ -87,11 +87,11 @@ spec:
             {{- if .Values.external.enabled }}
             - {name: external, containerPort: 9094}
             {{- end }}
-          # The disruption budget knows only readiness, and the previous broker may still be catching up. The last minute
-          # of the grace period is for the handover.
+          # The disruption budget knows only readiness, and the previous broker may still be catching up. The last five minutes
+          # of the grace period are for the handover.
           lifecycle:
             preStop:
-              exec: {command: [corelog, cluster, wait, --timeout, {{ max 1 (sub .Values.terminationGracePeriodSeconds 60) }}s]}
+              exec: {command: [corelog, cluster, wait, --timeout, {{ max 1 (sub .Values.terminationGracePeriodSeconds 300) }}s]}
           # A broker is live while it waits for the quorum or recovers its logs, so it needs no startup probe.
           livenessProbe:
             httpGet: {path: /health/live, port: http, scheme: {{ $scheme }}}

@@ -24,6 +24,7 @@ use tokio::time::MissedTickBehavior;
 
 use super::health_monitor::HealthMonitor;
 use super::rebalance::{SizePoller, report_sizes};
+use super::shutdown::busy_share_sessions;
 use super::{drive_requests, timer};
 use crate::mesh::{CoreSenders, ToCore};
 use crate::randomness::random_id;
@@ -251,6 +252,14 @@ impl ControllerDriver {
         if message == ControllerMessage::LogSizes {
             let disk = self.health.space.total();
             tokio::spawn(report_sizes(self.cores.clone(), disk, reply));
+            return;
+        }
+        if message == ControllerMessage::BusyShareSessions {
+            let cores = self.cores.clone();
+            tokio::spawn(async move {
+                let count = busy_share_sessions(&cores).await;
+                respond(Some(reply), &ControllerResponse::BusyShareSessions(count));
+            });
             return;
         }
         if let ControllerMessage::Drives(request) = message {

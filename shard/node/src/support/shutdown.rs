@@ -8,12 +8,15 @@ use corelog_engine::controller::evacuation_targets;
 use corelog_engine::ids::{BrokerId, PartitionId};
 use corelog_engine::metadata::{Broker, Image, MetadataRecord};
 use corelog_engine::time::Monotonic;
+use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
 use corelog_runtime::channel::{Reply, reply};
 use corelog_runtime::clock::{self, Stopwatch};
+use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
 use super::Support;
-use crate::mesh::ToCore;
+use super::controller::{MESSAGE_TIMEOUT, send_to_broker};
+use crate::mesh::{CoreSenders, ToCore};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -40,13 +43,21 @@ impl Support {
             let announced = timeout(CONTROLLER_TIMEOUT, self.announce_stop()).await;
             announced.map_err(|_| "no controller responds")?;
             self.wait_for_successors().await?;
-            let remaining = limit.saturating_sub(started_at.elapsed() + CLIENTS_TIMEOUT);
-            self.wait_for_share_sessions(remaining).await;
             let _ = timeout(CLIENTS_TIMEOUT, self.wait_for_clients()).await;
             // A topic may have been created, or an earlier transfer completed, in the meantime.
             self.wait_for_successors().await
         };
         let result = timeout(limit, steps).await;
+        let remaining = limit.saturating_sub(started_at.elapsed());
+        if result == Ok(Ok(()))
+            && timeout(remaining, self.wait_for_share_sessions())
+                .await
+                .is_err()
+        {
+            tracing::warn!(
+                "share consumers have not acknowledged their records, which will be delivered again; raise shutdown_handover_ms if their jobs take longer"
+            );
+        }
         let elapsed_ms = started_at.elapsed_ms();
         let broker = self.options.start.broker;
         let partitions = self
@@ -66,12 +77,17 @@ impl Support {
         }
     }
 
-    fn has_running_peer(&self) -> bool {
+    fn running_peers(&self) -> Vec<BrokerId> {
         self.control.read(|image| {
-            image.brokers().any(|(id, broker)| {
-                id != self.options.start.broker && !broker.fenced && !broker.stopping
-            })
+            let running = image.brokers().filter(|(id, broker)| {
+                *id != self.options.start.broker && !broker.fenced && !broker.stopping
+            });
+            running.map(|(id, _)| id).collect()
         })
+    }
+
+    fn has_running_peer(&self) -> bool {
+        !self.running_peers().is_empty()
     }
 
     async fn announce_stop(&self) {
@@ -121,24 +137,29 @@ impl Support {
         Ok(())
     }
 
-    /// A Kafka share consumer can acknowledge or renew its records only on the connection that delivered them.
-    async fn wait_for_share_sessions(&self, limit: Duration) {
-        let started_at = Stopwatch::start();
-        while self.has_running_peer() {
-            let counts = self.ask_cores(ToCore::BusyShareSessions).await;
-            let sessions: usize = counts.into_iter().sum();
-            if sessions == 0 {
-                return;
-            }
-            if started_at.elapsed() >= limit {
-                tracing::warn!(
-                    sessions,
-                    "share consumers have not acknowledged their records, which will be delivered again; raise shutdown_handover_ms if their jobs take longer"
-                );
-                return;
-            }
+    /// A Kafka share consumer can acknowledge or renew its records only on the connection that delivered them, and only until it learns
+    /// that their leader has moved. The Java client before 4.4 learns that after any disconnect, so the sessions of other brokers count too.
+    async fn wait_for_share_sessions(&self) {
+        while self.has_running_peer()
+            && (busy_share_sessions(&self.cores).await > 0 || self.has_busy_peer().await)
+        {
             sleep(POLL_INTERVAL).await;
         }
+    }
+
+    /// A broker that does not respond is not awaited.
+    async fn has_busy_peer(&self) -> bool {
+        let requests = self.running_peers().into_iter().map(|peer| {
+            send_to_broker(
+                self.control.clone(),
+                peer,
+                ControllerMessage::BusyShareSessions,
+            )
+        });
+        let responses = join_all(requests).await;
+        responses
+            .iter()
+            .any(|response| matches!(response, Some(ControllerResponse::BusyShareSessions(1..))))
     }
 
     async fn wait_for_clients(&self) {
@@ -146,7 +167,7 @@ impl Support {
         // If all brokers stop, this also lets the others learn so before the controller exits.
         loop {
             sleep(2 * POLL_INTERVAL).await;
-            let times = self.ask_cores(ToCore::LastNeeded).await;
+            let times = ask_cores(&self.cores, ToCore::LastNeeded).await;
             needed_at = times.into_iter().fold(needed_at, Monotonic::max);
             if clock::monotonic().ms_since(needed_at) >= CLIENTS_QUIET_MS
                 || !self.has_running_peer()
@@ -155,18 +176,27 @@ impl Support {
             }
         }
     }
+}
 
-    /// The responses of the cores that are still running.
-    async fn ask_cores<T: Send + 'static>(&self, query: fn(Reply<T>) -> ToCore) -> Vec<T> {
-        let mut responses = Vec::new();
-        for core in &self.cores {
-            let (sender, receiver) = reply();
-            if core.send(query(sender)).await.is_ok() {
-                responses.extend(receiver.await);
-            }
+/// The sum of [`ToCore::BusyShareSessions`], or 0 if a core is stalled.
+pub(super) async fn busy_share_sessions(cores: &CoreSenders) -> u64 {
+    let counts = timeout(MESSAGE_TIMEOUT, ask_cores(cores, ToCore::BusyShareSessions)).await;
+    counts.unwrap_or_default().into_iter().sum::<usize>() as u64
+}
+
+/// The responses of the cores that are still running.
+async fn ask_cores<T: Send + 'static>(
+    cores: &CoreSenders,
+    query: fn(Reply<T>) -> ToCore,
+) -> Vec<T> {
+    let mut responses = Vec::new();
+    for core in cores {
+        let (sender, receiver) = reply();
+        if core.send(query(sender)).await.is_ok() {
+            responses.extend(receiver.await);
         }
-        responses
     }
+    responses
 }
 
 /// Whether `broker` leads the partition and another broker can take over.

@@ -1,5 +1,7 @@
 //! The guarantees of share sessions that go beyond KIP-932, and requests with receipts.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use corelog_fixture::{Broker, Cluster};
 use corelog_harness::{wait, zones};
 use corelog_steps::delivery::LONG_LEASE_MS;
@@ -363,17 +365,31 @@ fn disconnect_of_librdkafka_releases_only_the_records_of_that_connection() {
 
 #[test]
 fn stopping_broker_waits_for_a_consumer_that_renews() {
+    stop_during_a_job(1, |_| {});
+}
+
+/// The exit would make the client refresh its metadata, and discard its records.
+#[test]
+fn stopping_broker_waits_for_a_consumer_of_another_former_leader() {
+    stop_during_a_job(0, |cluster| cluster.move_leader("jobs", 0, 2));
+}
+
+/// Stops the broker at index 1 while a member processes a record from the broker at `index`.
+fn stop_during_a_job(index: usize, before_stop: fn(&Cluster)) {
     let mut fixture = Fixture::zones();
     members(&fixture, "jobs", "partition");
     fixture.cluster.wait_fully_replicated();
-    fixture.cluster.move_leader("jobs", 0, 1);
-    let mut member = Member::new(fixture.cluster.brokers[1].kafka().unwrap(), "jobs");
+    fixture.cluster.move_leader("jobs", 0, index);
+    let mut member = Member::new(fixture.cluster.brokers[index].kafka().unwrap(), "jobs");
     assert_eq!(member.acquire(1), [(0, 1)]);
+    before_stop(&fixture.cluster);
     let addresses = fixture.cluster.addresses();
+    let has_stopped = AtomicBool::new(false);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             wait::until("the leader moves", || {
-                zones::leader(&addresses, "jobs", 0).is_some_and(|leader| leader != addresses[1])
+                zones::leader(&addresses, "jobs", 0)
+                    .is_some_and(|leader| leader != addresses[index])
             });
             // Without the session, the broker would exit after half a second.
             for _ in 0..10 {
@@ -381,11 +397,13 @@ fn stopping_broker_waits_for_a_consumer_that_renews() {
                 let code = member.acknowledge(&[range(0, 0, &[AcknowledgementBatch::RENEW])]);
                 assert!(code.is_none() || code.is_retriable(), "{code}");
             }
+            assert!(!has_stopped.load(Ordering::Relaxed));
             wait::until("the record is acknowledged", || {
                 member.acknowledge(&[range(0, 0, &[ACCEPT])]).is_none()
             });
         });
         fixture.cluster.brokers[1].hand_over();
+        has_stopped.store(true, Ordering::Relaxed);
         fixture.cluster.brokers[1].restart();
     });
     assert_eq!(fixture.lease("jobs", "jobs", 1)[0]["offset"], 1);

@@ -6,14 +6,14 @@
 //! 2. A request removes its session from the table and puts it back when it completes. Requests with a
 //!    session run one at a time, at the head of the response queue.
 //! 3. A session that is dropped reports a disconnect to the retry logs of its deliveries.
-//! 4. The core counts each session that held a running lease after its last request. A controlled shutdown waits for them.
+//! 4. The core knows the running leases that each session held after its last request. A controlled shutdown waits for them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
-use std::mem::{replace, take};
+use std::mem::take;
 use std::rc::Rc;
 
-use corelog_engine::ids::PartitionId;
+use corelog_engine::ids::{PartitionId, PartitionIndex};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::share::{EndSession, SessionEnd, SessionId, SessionLeases};
 use corelog_net::kafka::group_heartbeats::SHARE_MEMBER_ID_BYTES_MAX;
@@ -43,7 +43,8 @@ pub(crate) struct OpenSession {
     pub early_responses: EarlyResponses,
     /// The partitions whose earlier leases need no takeover, or `None` if the client may still be processing those.
     taken_over: Option<BTreeSet<PartitionKey>>,
-    is_busy: bool,
+    /// The key in `Shard::share_holds`. Unlike `id`, it is never repeated.
+    serial: u64,
     group: String,
     member: String,
     /// The request that opened the session.
@@ -102,15 +103,21 @@ impl OpenSession {
     pub fn is_handing_over(&self) -> bool {
         let shard = &self.call.shard;
         let held = self.state.held_partitions(shard.now().monotonic);
-        held.into_iter().any(|key| {
+        held.into_keys().any(|key| {
             shard.is_leaving() || led_partition(&self.call, key) == Err(Rejection::NotLeader)
         })
     }
 
-    fn set_busy(&mut self, is_busy: bool) {
-        let was_busy = replace(&mut self.is_busy, is_busy);
-        let sessions = &self.call.shard.busy_share_sessions;
-        sessions.update(|count| count + usize::from(is_busy) - usize::from(was_busy));
+    /// Maintains invariant 4.
+    fn record_holds(&self) {
+        let shard = &self.call.shard;
+        let held = self.state.held_partitions(shard.now().monotonic);
+        let held = held.into_iter().map(|((topic, index), until)| {
+            let partition = PartitionIndex(index.unsigned_abs());
+            (PartitionId { topic, partition }, until)
+        });
+        let mut holds = shard.share_holds.borrow_mut();
+        holds.insert(self.serial, held.collect());
     }
 
     /// Ends the leases. Those that cannot be reached expire instead.
@@ -140,8 +147,9 @@ impl OpenSession {
 
 impl Drop for OpenSession {
     fn drop(&mut self) {
-        self.set_busy(false);
-        if !self.call.shard.is_stopping()
+        let shard = &self.call.shard;
+        shard.share_holds.borrow_mut().remove(&self.serial);
+        if !shard.is_stopping()
             && let Some(ending) = self.end(false)
         {
             spawn_local(ending).detach();
@@ -188,17 +196,18 @@ impl ShareSessions {
         if epoch == SHARE_SESSION_OPEN {
             open.retain(|session| !is_requested(session));
             let takes_over = self.library.is_librdkafka();
+            let serial = u128::from_be_bytes(random_id()) as u64;
             let id = if takes_over {
                 SessionId::of_member(&call.service.principal().name, member)
             } else {
-                SessionId(u128::from_be_bytes(random_id()) as u64)
+                SessionId(serial)
             };
             let mut session = OpenSession {
                 id,
                 state: ShareSession::default(),
                 early_responses: EarlyResponses::default(),
                 taken_over: takes_over.then(BTreeSet::new),
-                is_busy: false,
+                serial,
                 group: group.to_owned(),
                 member: member.to_owned(),
                 call: call.clone(),
@@ -223,8 +232,7 @@ impl ShareSessions {
     pub async fn finish(&self, mut session: OpenSession, epoch: i32) {
         if epoch != SHARE_SESSION_CLOSE {
             session.reserve();
-            let now = session.call.shard.now().monotonic;
-            session.set_busy(!session.state.held_partitions(now).is_empty());
+            session.record_holds();
             self.open.borrow_mut().push(session);
         } else if let Some(ending) = session.end(true) {
             ending.await;
