@@ -1,5 +1,5 @@
-//! Gives a partition that a cutover has added the recent messages of its sources, so that a deduplication window covers the
-//! keys that have moved ([`crate::producer::RecentMessages`]).
+//! Gives a partition that a cutover has added the recent messages of the keys that have moved to it, so that a deduplication
+//! window covers them ([`crate::producer::RecentMessages`]).
 //!
 //! The messages are not replicated. Each leader asks for them at its first publish, which waits in [`super::placements`],
 //! unless a whole window has passed since the partition stored a message.
@@ -105,7 +105,12 @@ impl Inheritance {
         if list.high_watermark < end && !has_loss {
             return None;
         }
-        round.messages.extend(list.messages);
+        let routing = cx.env.image.topic(id.topic)?.key_routing()?;
+        let has_moved =
+            |message: &RecentMessage| message.may_belong_to(id.partition.get(), &routing);
+        round
+            .messages
+            .extend(list.messages.into_iter().filter(has_moved));
         if round.remaining.is_empty() || round.messages.len() > RECENT_MESSAGES_PER_PARTITION_MAX {
             return Some(round.messages);
         }

@@ -19,7 +19,6 @@ use crate::context::{Context, PartitionEffect};
 use crate::effect::Report;
 use crate::fairness::SharedLimit;
 use crate::ids::{PartitionId, TenantId, TopicId};
-use crate::log::VerifiedBatch;
 use crate::metadata::placement::{RecentConflict, Verdict};
 use crate::metadata::{Image, Topic, TopicTag};
 use crate::partition::{Partitions, Replica};
@@ -176,8 +175,12 @@ impl Placements {
         let awaits_sources = awaits_sources(publish, topic, leader, &env.image);
         let is_concerned =
             awaits_sources || matches!(verdict, Verdict::Narrow(_) | Verdict::Conflict(_));
-        if !is_concerned || env.is_stopping || !may_append(publish, leader, cx) {
+        if !is_concerned || env.is_stopping || !may_serve(publish, leader, cx) {
             return None;
+        }
+        if !is_new(publish, leader) {
+            // After a failover, a retry needs the messages of the sources to report its repeated records.
+            return is_lacking(leader, &env.image).then_some(Rejection::SlotPaused);
         }
         match verdict {
             Verdict::Narrow(remaining) => {
@@ -231,19 +234,21 @@ fn awaits_sources(publish: &Publish, topic: &Topic, leader: &Replica, image: &Im
     has_grace && publish.batches.start().is_none()
 }
 
-/// Whether the replica could append the publish. Otherwise its keys say nothing about the topic's producers.
-fn may_append(publish: &Publish, replica: &Replica, cx: &Context) -> bool {
-    let is_new = |batch: &VerifiedBatch| {
+/// Whether the replica could serve the publish.
+fn may_serve(publish: &Publish, replica: &Replica, cx: &Context) -> bool {
+    replica.check_publish(publish, cx.env).is_ok() && replica.check_mirror(&publish.batches).is_ok()
+}
+
+/// Whether the publish is neither a retry nor fenced. Otherwise its keys say nothing about the topic's producers.
+fn is_new(publish: &Publish, replica: &Replica) -> bool {
+    publish.batches.batches().iter().all(|batch| {
         !matches!(
             replica.producers().check(&batch.header),
             SequenceCheck::Duplicate(_)
                 | SequenceCheck::OldDuplicate { .. }
                 | SequenceCheck::Fenced
         )
-    };
-    replica.check_publish(publish, cx.env).is_ok()
-        && replica.check_mirror(&publish.batches).is_ok()
-        && publish.batches.batches().iter().all(is_new)
+    })
 }
 
 fn cost(publish: &Publish) -> usize {

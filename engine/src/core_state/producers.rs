@@ -200,7 +200,10 @@ impl ProducerAdmission {
         };
         match table.check(header) {
             SequenceCheck::NoProducerId | SequenceCheck::Next | SequenceCheck::UnknownProducer => {}
-            // The response to a retry lists the records that the first attempt has left out.
+            // The response to a retry lists the records that the first attempt has left out, also for messages of the sources.
+            SequenceCheck::Duplicate(_) if is_lacking(leader, image) => {
+                return Err(Rejection::SlotPaused);
+            }
             SequenceCheck::Duplicate(original) => return Ok(find(original.first_offset).0),
             _ => return Ok(Vec::new()),
         }

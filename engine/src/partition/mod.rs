@@ -226,7 +226,7 @@ impl Replica {
             .with_floor(floor);
         let mut store = Store::new(partition, log, metadata.leader_epoch, replica.initialized);
         store.set_unreplicated(is_unreplicated);
-        store.deduplication_window_ms = topic.settings.deduplication_window_ms();
+        store.configure_window(topic);
         store.refresh_tiering(env);
         Self {
             store,

@@ -6,10 +6,11 @@
 
 use alloc::boxed::Box;
 use alloc::format;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use corelog_batch::BatchHeader;
+use corelog_batch::{BatchHeader, SlotTable};
 
 use super::protocol::progress::LeaderOffsets;
 use super::protocol::validation::{LeaderMessage, StoredBatch};
@@ -28,7 +29,7 @@ use crate::load::{LoadMeter, Traffic};
 use crate::log::{
     DiskQueue, EpochStart, Log, LogFloor, LogPhase, LogProgress, Preceding, Recovered,
 };
-use crate::metadata::{Partition, RemoteLog, TimestampType};
+use crate::metadata::{Partition, RemoteLog, TimestampType, Topic};
 use crate::mutations::{Rule, holds};
 use crate::producer::{ProducerTable, SnapshotError, TransactionTable};
 use crate::time::Monotonic;
@@ -73,6 +74,8 @@ pub(crate) struct Store {
     producers: ProducerTable,
     /// The topic's `corelog.deduplication.window.ms`.
     pub(crate) deduplication_window_ms: u64,
+    /// A table of the topic, from which the window takes the slots of keys. Those are the same in every slot epoch.
+    slot_table: Option<Arc<SlotTable>>,
     /// Batches that recovery scans above the producer snapshot, before that snapshot is available.
     scanned_producers: ProducerTable,
     /// The transactions of the snapshot and the scanned batches, once recovery has found a transactional batch.
@@ -113,6 +116,7 @@ impl Store {
             epoch,
             producers: ProducerTable::default(),
             deduplication_window_ms: 0,
+            slot_table: None,
             scanned_producers: ProducerTable::default(),
             scanned_transactions: None,
             reset_producers: None,
@@ -382,8 +386,13 @@ impl Store {
                 .transactions_mut()
                 .record(&batch.header, bytes, first);
             if self.deduplication_window_ms > 0 {
-                self.producers
-                    .record_messages(&batch.header, bytes, first, now.wall.0);
+                self.producers.record_messages(
+                    &batch.header,
+                    bytes,
+                    first,
+                    now.wall.0,
+                    self.slot_table.as_deref(),
+                );
             }
             first = first.plus(u64::from(batch.header.last_offset_delta.unsigned_abs()) + 1);
         }
@@ -409,6 +418,12 @@ impl Store {
         self.notify_cached(tail_bytes, cx);
         let append_time_ms = uses_append_time.then_some(append_time_ms);
         (appended.first_offset, append_time_ms)
+    }
+
+    /// Applies the topic's deduplication window.
+    pub(super) fn configure_window(&mut self, topic: &Topic) {
+        self.deduplication_window_ms = topic.settings.deduplication_window_ms();
+        self.slot_table = topic.slot_map.as_ref().map(|map| map.routing().table);
     }
 
     /// Announces the batches that were just appended to the tail cache.
@@ -441,6 +456,7 @@ impl Store {
                     &batch.bytes,
                     batch.first,
                     appended_ms,
+                    self.slot_table.as_deref(),
                 );
             }
             tail_bytes += batch.bytes.len();
@@ -601,6 +617,7 @@ impl Store {
         // not expire early.
         let last_append_ms = self.log.last_append_ms().max(now.wall.0);
         let deduplicates = self.deduplication_window_ms > 0;
+        let slot_table = self.slot_table.as_deref();
         let snapshot = self.log.recovering_snapshot();
         let transactions = &mut self.scanned_transactions;
         let mut on_scanned = |header: &BatchHeader, batch: &[u8]| {
@@ -620,7 +637,7 @@ impl Store {
                 let epoch = LeaderEpoch::from_wire(header.leader_epoch).unwrap_or(self.epoch);
                 scanned.replay(header, first, epoch, last_append_ms);
                 if deduplicates {
-                    scanned.record_messages(header, batch, first, now.wall.0);
+                    scanned.record_messages(header, batch, first, now.wall.0, slot_table);
                 }
             }
         };

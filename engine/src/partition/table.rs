@@ -419,7 +419,7 @@ impl Partitions {
             let settings = super::log_settings(&topic.settings, topic.internal, &env.settings.log);
             replica.store.log.set_settings(settings);
             replica.publishes.configure(&topic.settings);
-            replica.store.deduplication_window_ms = topic.settings.deduplication_window_ms();
+            replica.store.configure_window(topic);
             replica.store.refresh_tiering(env);
         });
     }

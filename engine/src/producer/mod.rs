@@ -452,8 +452,9 @@ impl ProducerTable {
         batch: &[u8],
         first: Offset,
         appended_ms: u64,
+        table: Option<&corelog_batch::SlotTable>,
     ) {
-        self.added_messages += self.recent.record(header, batch, first, appended_ms);
+        self.added_messages += self.recent.record(header, batch, first, appended_ms, table);
     }
 
     /// See [`Self::recent`].

@@ -13,7 +13,7 @@ use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
 use core::hash::Hasher;
 
-use corelog_batch::{BatchHeader, Codec, HEADER_BYTES, headers, record_refs};
+use corelog_batch::{BatchHeader, Codec, HEADER_BYTES, KeyHash, SlotTable, headers, record_refs};
 use minicbor::{Decode, Encode};
 use siphasher::sip128::{Hasher128, SipHasher13};
 
@@ -22,6 +22,8 @@ use crate::encoding::bounded;
 use crate::ids::{Offset, PartitionIndex};
 use crate::invariants::{Checker, invariant};
 use crate::limits::RECENT_MESSAGES_PER_PARTITION_MAX;
+use crate::metadata::placement::KeyRule;
+use crate::metadata::slots::KeyRouting;
 
 /// The messages that take the memory of one entry of the budget ([`super::ENTRY_BYTES`]).
 pub(super) const MESSAGES_PER_ENTRY: usize = 3;
@@ -37,6 +39,40 @@ struct Position {
     offset: Offset,
 }
 
+/// What decides the partition of a key at any partition count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+enum KeyPlace {
+    /// The results of [`KeyHash::ALL`]. The topic may not have chosen one yet.
+    #[n(0)]
+    Hashes(#[n(0)] [u32; 3]),
+    /// The slot in a `routed` table with this seed.
+    #[n(1)]
+    Slot {
+        #[n(0)]
+        seed: u32,
+        #[n(1)]
+        slot: u32,
+    },
+    /// A client sends the key to a random partition.
+    #[n(2)]
+    Scattered,
+}
+
+impl KeyPlace {
+    fn of(key: &[u8], table: Option<&SlotTable>) -> Self {
+        if let Some(table) = table
+            && let Some(slot) = table.slot_of(key)
+        {
+            let seed = table.seed();
+            Self::Slot { seed, slot }
+        } else if KeyHash::ALL.iter().any(|hash| hash.scatters(key)) {
+            Self::Scattered
+        } else {
+            Self::Hashes(KeyHash::ALL.map(|hash| hash.of(key)))
+        }
+    }
+}
+
 /// A message in a deduplication window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct RecentMessage {
@@ -47,6 +83,38 @@ pub struct RecentMessage {
     /// No earlier than the append, in milliseconds since the Unix epoch.
     #[n(2)]
     appended_ms: u64,
+    #[n(3)]
+    key: KeyPlace,
+}
+
+impl RecentMessage {
+    /// Whether the message's key may have moved to the added `partition`.
+    pub(crate) fn may_belong_to(&self, partition: u32, routing: &KeyRouting) -> bool {
+        let table = &routing.table;
+        match (self.key, &routing.rule) {
+            (
+                KeyPlace::Hashes(values),
+                KeyRule::Hashes {
+                    candidates,
+                    earlier_counts,
+                },
+            ) => {
+                // The count with which the partition was added. It accepts these keys in the grace period of the next cutover too.
+                let count = earlier_counts.iter().find(|count| **count > partition);
+                let count = count.map_or(table.partitions().get(), |count| *count);
+                (candidates.iter()).any(|hash| values[hash as usize] % count == partition)
+            }
+            // A mirror can adopt a table with another seed.
+            (KeyPlace::Slot { seed, slot }, KeyRule::Table) if seed == table.seed() => {
+                let after = table
+                    .ranges()
+                    .partition_point(|range| range.first_slot <= slot);
+                let range = table.ranges()[..after].last();
+                range.is_none_or(|range| range.partition == partition)
+            }
+            _ => true,
+        }
+    }
 }
 
 /// A record of a publish that repeats a stored message.
@@ -78,11 +146,11 @@ pub struct RecentMessages {
     index: BTreeMap<Digest, Position>,
 }
 
-/// The offset delta and the digest of each record that has a key and a message id that is not empty.
+/// The offset delta, the key and the digest of each record that has a key and a message id that is not empty.
 fn digests<'a>(
     header: &BatchHeader,
     batch: &'a [u8],
-) -> impl Iterator<Item = (u32, Digest)> + use<'a> {
+) -> impl Iterator<Item = (u32, &'a [u8], Digest)> + use<'a> {
     let records = record_refs(header, &batch[HEADER_BYTES..]).map_while(Result::ok);
     records.filter_map(|record| {
         let key = record.key?;
@@ -92,7 +160,7 @@ fn digests<'a>(
         hasher.write(key);
         hasher.write(id);
         let hash = hasher.finish128();
-        Some((record.offset_delta.unsigned_abs(), [hash.h1, hash.h2]))
+        Some((record.offset_delta.unsigned_abs(), key, [hash.h1, hash.h2]))
     })
 }
 
@@ -103,7 +171,7 @@ pub(crate) fn has_dead_letters(header: &BatchHeader) -> bool {
 
 impl RecentMessages {
     /// Upper bound of the size of the encoding, in bytes.
-    pub(super) const ENCODED_BYTES_MAX: usize = 16 + 48 * RECENT_MESSAGES_PER_PARTITION_MAX;
+    pub(super) const ENCODED_BYTES_MAX: usize = 16 + 64 * RECENT_MESSAGES_PER_PARTITION_MAX;
 
     /// The number of messages.
     pub fn len(&self) -> usize {
@@ -125,13 +193,14 @@ impl RecentMessages {
         self.has_inherited
     }
 
-    /// Remembers the messages of a batch that was appended at `first`. Returns their number.
+    /// Remembers the messages of a batch that was appended at `first`. Returns their number. `table` is the topic's, if it has one.
     pub(super) fn record(
         &mut self,
         header: &BatchHeader,
         batch: &[u8],
         first: Offset,
         appended_ms: u64,
+        table: Option<&SlotTable>,
     ) -> usize {
         // Compressed and transactional batches precede the window.
         if header.codec() != Ok(Codec::None)
@@ -141,7 +210,7 @@ impl RecentMessages {
             return 0;
         }
         let mut count = 0;
-        for (delta, digest) in digests(header, batch) {
+        for (delta, key, digest) in digests(header, batch) {
             let position = Position {
                 source: None,
                 offset: first.plus(delta.into()),
@@ -150,6 +219,7 @@ impl RecentMessages {
                 digest,
                 position,
                 appended_ms,
+                key: KeyPlace::of(key, table),
             });
             count += 1;
         }
@@ -183,7 +253,7 @@ impl RecentMessages {
     ) -> (Vec<RepeatedRecord>, usize) {
         let mut repeated = Vec::new();
         let mut new = BTreeMap::new();
-        for (index, digest) in digests(header, batch) {
+        for (index, _, digest) in digests(header, batch) {
             let own = Position {
                 source: None,
                 offset: first.plus(index.into()),
@@ -354,7 +424,7 @@ mod tests {
 
     fn record(recent: &mut RecentMessages, names: &[&str], first: u64, appended_ms: u64) {
         let (header, bytes) = batch(names);
-        recent.record(&header, &bytes, Offset(first), appended_ms);
+        recent.record(&header, &bytes, Offset(first), appended_ms, None);
     }
 
     /// The index, partition and offset of the repeated records, for a batch at offset 50.
@@ -381,6 +451,22 @@ mod tests {
         assert_eq!(repeated(&recent, &["a1", "a2"]), [(1, 1, 1)]);
         recent.expire(201, 300);
         assert!(recent.is_empty() && recent.has_inherited());
+    }
+
+    #[test]
+    fn largest_message_fits_its_share_of_a_snapshot() {
+        let mut recent = RecentMessages::default();
+        recent.push(RecentMessage {
+            digest: [u64::MAX; 2],
+            position: Position {
+                source: Some(PartitionIndex(u32::MAX)),
+                offset: Offset(u64::MAX),
+            },
+            appended_ms: u64::MAX,
+            key: KeyPlace::Hashes([u32::MAX; 3]),
+        });
+        let bytes = crate::encoding::encode(&recent.messages[0], 0).len();
+        assert!(bytes * RECENT_MESSAGES_PER_PARTITION_MAX < RecentMessages::ENCODED_BYTES_MAX);
     }
 
     #[test]
@@ -413,7 +499,7 @@ mod tests {
         let (header, bytes) = batch(&["a1"]);
         for first in 0..1_024 {
             assert!(!table.is_snapshot_due());
-            table.record_messages(&header, &bytes, Offset(first), 100);
+            table.record_messages(&header, &bytes, Offset(first), 100, None);
         }
         assert!(table.is_snapshot_due());
         table.mark_checkpointed();

@@ -5,7 +5,9 @@ use std::time::Duration;
 use corelog_client::batch::Codec;
 use corelog_client::core::{ProducerRecord, ProducerSettings};
 use corelog_client::tokio::Producer;
+use corelog_fixture::{Broker, Cluster};
 use corelog_harness::wait;
+use corelog_node::AutoOr;
 use corelog_steps::delivery::payloads;
 use corelog_steps::native_client::block_on;
 use corelog_steps::partitions::{connect, grow, key_of};
@@ -117,6 +119,34 @@ fn full_window_rejects_new_messages_until_earlier_ones_expire() {
         fixture.request("POST", PUBLISH, &filler).0 == 200
     });
     assert!(publish(&fixture, "k", &["a"])[0].starts_with("stored"));
+}
+
+#[test]
+fn added_partition_remembers_only_the_messages_of_its_keys() {
+    for (partitioner, before, after) in [("routed", 4, 5), ("crc32", 1, 2)] {
+        // The windows can have 900 messages, which is less than twice those of the sources.
+        let broker = Broker::start_with(|options| {
+            options.cores = 1;
+            options.settings.producer_state_bytes_per_core = AutoOr::Value(800 * 320);
+        });
+        let fixture = Fixture {
+            cluster: Cluster::of_one(broker),
+        };
+        let mut settings = settings();
+        settings["corelog.partitioner"] = json!(partitioner);
+        fixture.create_topic("t", before, settings);
+        let publish_all = |keys: u32, id: &str, status: &str| {
+            let message = |key: u32| json!({ "message_key": key.to_string(), "message_id": id, "payload": "" });
+            let body = json!({ "messages": Vec::from_iter((0..keys).map(message)) });
+            for result in fixture.post(PUBLISH, body)["messages"].as_array().unwrap() {
+                assert_eq!(result["status"], status, "{partitioner}: {result}");
+            }
+        };
+        publish_all(500, "a", "stored");
+        grow(&fixture, after);
+        publish_all(50, "b", "stored");
+        publish_all(500, "a", "duplicate");
+    }
 }
 
 #[test]
