@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Action, COMPLETION, COUNTS, DEAD_LETTERS, DeadLetter, Delivery, History, LAG, REDRIVES,
+    Action, COMPLETION, COUNTS, DEAD_LETTERS, DeadLetter, Delivery, History, LAG, REDRIVES, Reply,
     STARVATION, Status, TOMBSTONES,
 };
 use crate::violation::{CheckResult, Violation, ensure};
@@ -117,9 +117,12 @@ impl History {
 
     fn check_redrives(&self) -> CheckResult {
         let complete = self.redrives.iter().filter(|redrive| redrive.is_complete);
+        let corrected = (self.corrections.iter())
+            .filter(|correction| correction.reply == Reply::Applied && !self.policy.is_shadow);
         let selected = complete
             .flat_map(|redrive| &redrive.scope)
             .filter(|(offset, _)| !self.has_moved_on(*offset))
+            .chain(corrected.map(|correction| &correction.letter))
             .map(|(offset, count)| (*offset, count + 1));
         let delivered = self
             .deliveries

@@ -234,6 +234,19 @@ pub struct Redrive {
     pub is_complete: bool,
 }
 
+/// A request to redrive one dead letter with another value.
+#[derive(Clone, Debug)]
+pub struct Correction {
+    /// When the request was sent.
+    pub start_us: u64,
+    /// The source offset and the redrive count of the dead letter.
+    pub letter: (u64, u32),
+    /// The new value.
+    pub value: String,
+    /// [`Reply::Applied`], [`Reply::Rejected`] or [`Reply::Unknown`].
+    pub reply: Reply,
+}
+
 /// A description of the partition.
 #[derive(Clone, Debug, Default)]
 pub struct Status {
@@ -276,7 +289,7 @@ pub struct History {
     pub log_start_offset: u64,
     /// The source messages by offset.
     pub messages: BTreeMap<u64, Message>,
-    /// The offsets of markers and of hidden aborted records, which are not messages, and those that
+    /// The offsets of markers, of hidden aborted records and of repeated publishes, which are not messages, and those that
     /// compaction had removed when a broker read them.
     pub gaps: BTreeSet<u64>,
     /// The offsets of the messages that delete their key, except for aborted ones.
@@ -295,6 +308,8 @@ pub struct History {
     pub purges: Vec<(u64, u64)>,
     /// The redrives.
     pub redrives: Vec<Redrive>,
+    /// The corrections. For a shadow group, those of the group whose dead letters it receives.
+    pub corrections: Vec<Correction>,
     /// The descriptions, oldest first.
     pub statuses: Vec<Status>,
     /// When a leader loaded the retry log, which restarts the leases.

@@ -1,6 +1,8 @@
 //! Bounds on the broker's state that follow from a history.
 
-use super::{Action, Delivery, History, Order, Policy, Received, Reply, Reset, Settlement};
+use super::{
+    Action, Correction, Delivery, History, Order, Policy, Received, Reply, Reset, Settlement,
+};
 
 /// Brokers round times to milliseconds.
 pub(super) const ROUNDING_US: u64 = 2_000;
@@ -81,6 +83,27 @@ impl History {
     pub(super) fn dead_letters_of(&self, offset: u64) -> impl Iterator<Item = &Received> + Clone {
         let all = self.dead_letters.iter().map(|letter| &letter.message);
         all.filter(move |letter| letter.offset == offset)
+    }
+
+    /// The corrections that may have taken effect.
+    pub(super) fn possible_corrections(&self) -> impl Iterator<Item = &Correction> + Clone {
+        let all = self.corrections.iter();
+        all.filter(|correction| correction.reply != Reply::Rejected)
+    }
+
+    /// Whether a message can have its value: that of its latest correction, or else the `published` one.
+    pub(super) fn has_current_value(&self, message: &Received, published: &str) -> bool {
+        let mut earlier = self.possible_corrections().filter(|correction| {
+            correction.letter.0 == message.offset && correction.letter.1 < message.redrives
+        });
+        let applied = earlier.clone().filter(|correction| {
+            correction.reply == Reply::Applied && !self.may_restart(message.offset)
+        });
+        let latest = applied.map(|correction| correction.letter).max();
+        let value = &message.content.value;
+        latest.is_none() && value == published
+            || earlier
+                .any(|correction| Some(correction.letter) >= latest && correction.value == *value)
     }
 
     /// The resets that may have taken effect at or after `from_us`.

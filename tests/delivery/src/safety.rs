@@ -47,7 +47,9 @@ impl History {
             let offset = received.offset;
             let source = self.messages.get(&offset);
             let is_equal = source.is_some_and(|source| {
-                source.content == received.content
+                source.content.key == received.content.key
+                    && source.content.headers == received.content.headers
+                    && self.has_current_value(received, &source.content.value)
                     && (source.id.is_none() || source.id == received.id)
             });
             let has_own_id = match &received.id {
@@ -130,7 +132,12 @@ impl History {
             let letter = (offset, message.redrives.wrapping_sub(1));
             let runs = self.redrives.iter();
             let mut runs = runs.filter(|run| run.scope.contains(&letter));
-            ensure(runs.any(|run| run.start_us <= end_us), REDRIVES, details)?;
+            let is_requested = runs.any(|run| run.start_us <= end_us)
+                || !policy.is_shadow
+                    && (self.possible_corrections()).any(|correction| {
+                        correction.letter == letter && correction.start_us <= end_us
+                    });
+            ensure(is_requested, REDRIVES, details)?;
         }
         if self.may_restart(offset) {
             return Ok(());

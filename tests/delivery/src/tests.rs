@@ -167,6 +167,27 @@ fn each_invariant_has_a_violating_history() {
 }
 
 #[test]
+fn redriven_message_has_the_value_of_its_correction() {
+    for (reply, delivered, invariant) in [
+        (Reply::Applied, "new", None),
+        (Reply::Applied, "", Some(IDENTITY)),
+        (Reply::Unknown, "new", None),
+        (Reply::Unknown, "", None),
+        (Reply::Rejected, "new", Some(IDENTITY)),
+    ] {
+        expect(invariant, |history| {
+            history.corrections.push(Correction {
+                start_us: at(25).start_us,
+                letter: (0, 0),
+                value: "new".into(),
+                reply,
+            });
+            history.deliveries[2].message.content.value = delivered.into();
+        });
+    }
+}
+
+#[test]
 fn key_may_continue_only_after_its_dead_letter() {
     // Offset 1 is delivered at this second. Offset 0 is dead-lettered at 22 and leased again from 30 to 32.
     let deliver_at = |second, continues| {

@@ -32,6 +32,10 @@ pub enum Feature {
     Growth,
     /// The offset of a share group was reset.
     Resets,
+    /// A worker received a dead letter with a corrected value.
+    Corrections,
+    /// The deduplication window left out a record.
+    Deduplication,
     /// A marker ended a transaction with records.
     Transactions,
     /// Compaction removed a record.
@@ -69,15 +73,22 @@ impl Feature {
     }
 
     fn needs_share_groups(self) -> bool {
-        matches!(self, Self::Delays | Self::Resets)
+        matches!(self, Self::Delays | Self::Resets | Self::Corrections)
     }
 
     /// Whether the broker allows both features on one topic. Runs must reach all such pairs.
     pub fn combines_with(self, other: Self) -> bool {
-        let pair = Features::of(&[self, other]);
-        // A topic has one contract, and remote segments are not compacted.
-        !(self.is_contract() && other.is_contract())
-            && pair != Features::of(&[Self::Compaction, Self::Tiering])
+        let conflicts = [
+            [Self::Compaction, Self::Tiering],
+            [Self::Deduplication, Self::DeadLetter],
+            [Self::Deduplication, Self::Compaction],
+            [Self::Deduplication, Self::Transactions],
+        ];
+        // A topic has one contract.
+        self == other
+            || !(self.is_contract() && other.is_contract()
+                || conflicts.contains(&[self, other])
+                || conflicts.contains(&[other, self]))
     }
 }
 
@@ -187,6 +198,7 @@ impl Selection {
             let feature = candidates.swap_remove(rng.below(candidates.len() as u64) as usize);
             let is_possible = !self.excluded.has(feature)
                 && chosen.iter().all(|other| feature.combines_with(other))
+                && self.contracts().any(|other| feature.combines_with(other))
                 && (chosen.has(Feature::ShareGroups) || !feature.needs_share_groups());
             if is_possible && rng.below(100) < percent {
                 chosen.insert(feature);
@@ -196,13 +208,18 @@ impl Selection {
         chosen
     }
 
-    fn choose_contract(self, others: Features, rng: &mut Rng) -> Feature {
-        let mut contracts = Feature::CONTRACTS.to_vec();
-        contracts.extend([Feature::PauseKey; 2]);
+    /// The contracts that a run may have. The likelier ones are repeated.
+    fn contracts(self) -> impl Iterator<Item = Feature> {
         let is_forced = self.required.has_any(&Feature::CONTRACTS);
-        contracts.retain(|contract| {
+        let all = Feature::CONTRACTS.into_iter().chain([Feature::PauseKey; 2]);
+        all.filter(move |contract| {
             !self.excluded.has(*contract) && (self.required.has(*contract) || !is_forced)
-        });
+        })
+    }
+
+    fn choose_contract(self, others: Features, rng: &mut Rng) -> Feature {
+        let mut contracts = Vec::from_iter(self.contracts());
+        contracts.retain(|contract| others.iter().all(|other| contract.combines_with(other)));
         // The other contracts need a cutover, which a compacted topic cannot have.
         let grows_compacted = others.has(Feature::Growth) && others.has(Feature::Compaction);
         if contracts.is_empty() || grows_compacted && contracts.contains(&Feature::DeadLetter) {

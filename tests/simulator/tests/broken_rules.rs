@@ -12,6 +12,7 @@ use corelog_simulator::cluster::invariants;
 use corelog_simulator::cluster::scenarios::{self, Scenario};
 use corelog_simulator::cluster::{clocks, objects, transactions};
 use corelog_simulator::features::{Feature, Selection};
+use corelog_simulator::ledger::repetitions;
 use corelog_simulator::{Run, Workload, find_violation};
 
 /// The simulator makes many small, short-lived allocations.
@@ -33,6 +34,7 @@ enum Runs {
     DeletedSources,
     /// Consumer groups on a topic that grows.
     GrownGroups,
+    Deduplication,
     Tiering,
     Payloads,
     CompactedPayloads,
@@ -225,10 +227,9 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
             cutovers::MOVED_KEYS,
             Scripted("stale-producer-during-growth"),
         ),
-        Rule::RecentMessagesReplicated | Rule::RecentMessagesInherited => (
-            scenarios::growth::STORED_ONCE,
-            Scripted("repeated-publishes"),
-        ),
+        Rule::RecentMessagesReplicated | Rule::RecentMessagesInherited => {
+            (repetitions::STORED_ONCE, Runs::Deduplication)
+        }
         Rule::NarrowedBeforeAppend => (cutovers::ONE_PARTITION, Cutovers),
         Rule::DeadLetterPlaced => (cutovers::ONE_PARTITION, Delivery),
         Rule::SourcesCommitted => (cutovers::DRAINING, GrownGroups),
@@ -276,6 +277,7 @@ fn is_detected(rule: Rule) -> bool {
             &[Feature::ConsumerGroups, Feature::Growth],
             &[Feature::Transactions],
         ),
+        Runs::Deduplication => combined(&[Feature::Deduplication, Feature::Growth], &[]),
         Tiering => combined(
             &[Feature::Tiering],
             &[

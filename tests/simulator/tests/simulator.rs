@@ -84,6 +84,11 @@ const AREAS: &[Area] = &[
         ],
     },
     Area {
+        required: &[Feature::Deduplication, Feature::Growth],
+        optional: &[],
+        situations: &["repetition of a moved key", "retry of a repetition"],
+    },
+    Area {
         required: &[Feature::ConsumerGroups],
         optional: &[],
         situations: &[

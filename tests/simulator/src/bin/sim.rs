@@ -97,8 +97,13 @@ fn selection(arguments: &Arguments) -> Result<Selection, &'static str> {
     if selection.required.has_any(&arguments.without) {
         return Err("--with and --without name the same feature");
     }
-    if selection.required.has(Feature::Compaction) && selection.required.has(Feature::Tiering) {
-        return Err("a topic cannot be compacted and tiered; force only one of them");
+    // A run has one of several forced contracts.
+    let forced = selection.required.iter();
+    let mut others = forced
+        .clone()
+        .filter(|one| !Feature::CONTRACTS.contains(one));
+    if !others.all(|one| forced.clone().all(|other| one.combines_with(other))) {
+        return Err("--with names features that a topic cannot combine");
     }
     Ok(if arguments.only {
         selection.and_at_most(&[])

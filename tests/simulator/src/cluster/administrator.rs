@@ -52,6 +52,7 @@ impl AdministratorPlan {
             Feature::Transactions,
             Feature::Compaction,
             Feature::Growth,
+            Feature::Deduplication,
         ];
         if !features.has_any(&lasting) {
             plan.delete_topic_one_in = rng.pick(&[0, 100]);

@@ -7,8 +7,8 @@ use super::groups::MIGRATING_GROUP;
 use super::objects::configured;
 use super::plan::{Mode, Plan, topic};
 use crate::features::Feature::{
-    Compaction, ConsumerGroups, DeleteRecords, Growth, Payloads, Retention, ShareGroups, Tenants,
-    Tiering, Transactions,
+    Compaction, ConsumerGroups, Deduplication, DeleteRecords, Growth, Payloads, Retention,
+    ShareGroups, Tenants, Tiering, Transactions,
 };
 use crate::features::Features;
 use crate::rng::Rng;
@@ -74,7 +74,7 @@ impl Plan {
             let has_retention = features.has(Retention) && (index == 0 || rng.one_in(2));
             *settings = random_storage(settings, is_tiered, has_retention, rng);
         }
-        let waits_for_clocks = [ShareGroups, Compaction, Tiering, Payloads];
+        let waits_for_clocks = [ShareGroups, Compaction, Tiering, Payloads, Deduplication];
         if !features.has_any(&waits_for_clocks) && rng.one_in(2) {
             plan.clock_step_ms = 36 * 3_600_000;
         }
@@ -121,7 +121,7 @@ impl Plan {
     /// Whether producers choose from few keys, and send each to its partition.
     pub(super) fn has_keyed_messages(&self) -> bool {
         let features = self.features;
-        features.has_any(&[ShareGroups, Growth]) || self.has_log_models()
+        features.has_any(&[ShareGroups, Growth, Deduplication]) || self.has_log_models()
     }
 
     /// Whether [`super::transactions`] keeps a model of each user partition.

@@ -217,6 +217,7 @@ impl World {
             self.read_to_end(partition)?;
             self.check_records(partition)?;
         }
+        self.ledger.check_repetitions()?;
         if self.plan.is_standalone() {
             self.check_read_buffers()?;
         }

@@ -211,6 +211,9 @@ impl World {
                 let timestamp_type = settings.timestamp_type;
                 self.ledger
                     .track_partition(id, is_internal, has_retention, timestamp_type);
+                if settings.deduplication_window_ms() > 0 && !is_internal {
+                    self.ledger.permit_deduplication(id);
+                }
                 if settings.is_compacted() && !is_internal {
                     self.ledger.permit_compaction(id);
                     self.invariants.permit_compaction(id);

@@ -22,6 +22,7 @@ use super::readers::ReferenceScan;
 use super::trace_format;
 use super::transactions::PendingTransactionRequest;
 use super::world::{SimEvent, World};
+use crate::features::Feature;
 use crate::ledger::BatchIndex;
 use crate::mutants::Mutant;
 use crate::violation::{CheckResult, Violation, ensure};
@@ -353,6 +354,33 @@ impl World {
         let partition = pending.partition;
         let broker = pending.broker;
         let first = published.first_offset.get();
+        let repeated = &published.repeated;
+        if !repeated.is_empty() {
+            self.reach_on(partition, Feature::Deduplication);
+            let has_moved = repeated
+                .iter()
+                .any(|record| record.partition != partition.partition);
+            self.trace.cover_if(has_moved, "repetition of a moved key");
+            self.trace
+                .cover_if(published.is_duplicate, "retry of a repetition");
+        }
+        // A new leader inherits nothing for the slots that its partition has lost since (`docs/semantics.md`).
+        let index = partition.partition.0;
+        let map = self.consensus.image.slot_map(partition.topic);
+        let has_lost_slots = map.is_some_and(|map| {
+            let mut later = index + 1..map.table().partitions().get();
+            self.plan.messages.is_routed
+                && map.epoch_of(index) > 0
+                && later.any(|added| map.lineage(added).contains(&index))
+        });
+        if !(published.is_duplicate && has_lost_slots) {
+            self.ledger.record_repeated(sent[0], repeated)?;
+        }
+        // Without sequences, nothing is appended unless a record is new.
+        let batch = &self.ledger.sent(sent[0]).batch;
+        if batch.producer_sequence.is_none() && repeated.len() == batch.timestamps.len() {
+            return Ok(());
+        }
         self.ledger
             .acknowledge(sent, first, published.log_start_offset.get())?;
         if let Some(time_ms) = published.append_time_ms {

@@ -83,17 +83,22 @@ impl World {
             && (self.records_end(id, offset + 1) <= offset || self.is_removable(id, offset))
     }
 
-    /// The end of the last batch below `offset` that is neither a marker nor aborted.
+    /// The end of the last record below `offset` that is neither a marker nor aborted.
     fn records_end(&self, id: PartitionId, offset: u64) -> u64 {
         let history = self.ledger.history(id).into_iter();
         let mut end = offset;
         for (&base, &index) in history.flat_map(|history| history.by_offset.range(..offset).rev()) {
             let sent = self.ledger.sent(index);
             let is_hidden = sent.is_marker || self.transactions.is_aborted(index);
-            if !is_hidden || base + (sent.batch.timestamps.len() as u64) < end {
+            if base + (sent.batch.timestamps.len() as u64) < end {
                 break;
             }
-            end = base;
+            while end > base && (is_hidden || sent.is_omitted(end - 1 - base)) {
+                end -= 1;
+            }
+            if end > base {
+                break;
+            }
         }
         end
     }

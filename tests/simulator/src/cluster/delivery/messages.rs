@@ -43,6 +43,12 @@ impl World {
             tag.checked_div(plan.batches_per_key).unwrap_or(0)
         };
         let codec = rng.pick(&[Codec::None, Codec::None, Codec::None, Codec::Lz4]);
+        // The receiving core decompresses the batches of a topic with a deduplication window.
+        let codec = if plan.repeated_one_in > 0 {
+            Codec::None
+        } else {
+            codec
+        };
         let mut builder = BatchBuilder::new(BatchOptions {
             transactional,
             ..batches::options(codec, producer_sequence)
@@ -70,9 +76,17 @@ impl World {
             let value = format!("{failure} {id} {}", ".".repeat(rng.skewed(1_000) as usize));
             let is_tombstone = key.is_some() && rng.one_in(plan.tombstone_one_in);
             let due_ms = (wall_ms + rng.skewed(4_000)).to_string();
+            // A batch of the liveness phase must show that its partition can append.
+            let may_repeat = !self.in_liveness_phase || index > 0;
+            let repeated_id = (key.as_ref())
+                .filter(|_| may_repeat && rng.one_in(plan.repeated_one_in))
+                .map(|key| format!("{key}/{}", rng.below(2 + tag / 16)));
             let mut headers = vec![
                 (if is_tombstone { 1 } else { 2 }, "trace", &id),
-                (2, headers::MESSAGE_ID, &id),
+                match &repeated_id {
+                    Some(id) => (1, headers::MESSAGE_ID, id),
+                    None => (2, headers::MESSAGE_ID, &id),
+                },
                 (plan.delayed_one_in, headers::DELIVER_AT, &due_ms),
             ];
             headers.retain(|(one_in, ..)| rng.one_in(*one_in));
@@ -171,7 +185,16 @@ impl Record {
     /// Checks that a worker can publish the record with all its headers, and that the copy has no history.
     pub fn check_forwarding(&self) -> CheckResult {
         let mut builder = batches::builder(Codec::None, None);
-        let all = self.headers.iter().map(|(name, value)| HeaderRef {
+        let own = self
+            .content
+            .headers
+            .iter()
+            .map(|(name, value)| (name, value));
+        let added = self
+            .headers
+            .iter()
+            .filter(|(name, _)| name.starts_with("corelog."));
+        let all = own.chain(added).map(|(name, value)| HeaderRef {
             key: name.as_bytes(),
             value: Some(value.as_bytes()),
         });

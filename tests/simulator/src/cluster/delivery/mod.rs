@@ -31,6 +31,9 @@ use crate::violation::{CheckResult, Violation, ensure};
 /// The header with the start of the value that a large payload has replaced.
 pub(super) const SUMMARY_HEADER: &str = "summary";
 
+/// A word in the values with which the operator corrects dead letters.
+const CORRECTED: &str = "corrected";
+
 /// Receives shadow runs of the first group's dead letters.
 const SHADOW_GROUP: &str = "canary";
 
@@ -121,6 +124,8 @@ enum Purpose {
     Skip,
     /// The index in `History::resets`.
     Reset(usize),
+    /// The index in `History::corrections`.
+    Correction(usize),
     /// The end of the purged offsets.
     Purge(u64),
     Other,
@@ -353,6 +358,10 @@ impl World {
                         .zip(&records)
                         .filter(|(_, record)| record.is_tombstone);
                     tombstones.extend(deletions.map(|(offset, _)| offset));
+                    for offset in sent.omitted.iter().flatten().map(|index| base + index) {
+                        messages.remove(&offset);
+                        gaps.insert(offset);
+                    }
                 }
                 if self.transactions.is_aborted(index) {
                     let offsets = base..base + sent.batch.timestamps.len() as u64;

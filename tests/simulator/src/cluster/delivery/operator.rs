@@ -1,7 +1,10 @@
 //! The operator of share groups, which subscribes, describes, skips, resets, redrives and deletes
 //! dead-letter topics.
 
-use corelog_delivery_checker::{History, Order, Policy, Redrive, Reset, Skip, Span, Status};
+use corelog_batch::headers;
+use corelog_delivery_checker::{
+    Correction, History, Order, Policy, Redrive, Reply, Reset, Skip, Span, Status,
+};
 use corelog_engine::controller::{
     SubscriptionRequest, TopicDefaults, TopicRequest, add_redrive, change_group_config,
     create_dead_letter_topic, create_topic, set_redrive_state, subscribe,
@@ -11,11 +14,11 @@ use corelog_engine::metadata::{GroupConfigChange, MetadataRecord, Topic};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{RequestId, RequestResult, Response};
 use corelog_engine::share::{
-    self, DeadLetterFilter, RedriveId, RedriveState, ShareAction, ShareResponse, ShareStatus,
-    Stall, SubscriptionKind,
+    self, DeadLetter, DeadLetterFilter, RedriveId, RedriveState, ShareAction, ShareResponse,
+    ShareStatus, Stall, SubscriptionKind,
 };
 
-use super::{Observed, Purpose, SHADOW_GROUP, is_dead_letter_topic, redrive_index};
+use super::{CORRECTED, Observed, Purpose, SHADOW_GROUP, is_dead_letter_topic, redrive_index};
 use crate::cluster::clients::Route;
 use crate::cluster::requests::PendingRequest;
 use crate::cluster::world::World;
@@ -71,6 +74,12 @@ impl World {
         {
             let purge = ShareAction::Purge(Offset(end));
             self.send_action(client, (log, route), purge, Purpose::Purge(end));
+        } else if group != SHADOW_GROUP
+            && !self.shares.is_draining
+            && self.rng.one_in(plan.correction_one_in)
+        {
+            self.record_committed_messages()?;
+            self.correct_dead_letter(client, log, route);
         } else if self.rng.one_in(repair_one_in) {
             self.skip_key(client, log, route);
         } else if self.rng.one_in(repair_one_in) {
@@ -341,6 +350,42 @@ impl World {
         self.shares.log(log).history.skips.insert(id.0, skip);
     }
 
+    /// Redrives a recent dead letter with another value, whether or not it has been redriven. Returns `None` if there is none.
+    fn correct_dead_letter(&mut self, client: usize, log: PartitionId, route: Route) -> Option<()> {
+        let observed = self.shares.log(log);
+        let age = self.rng.below(3) as usize;
+        let index = observed.positions.len().checked_sub(1)?.saturating_sub(age);
+        let (partition, position) = observed.positions[index];
+        self.consensus.image.topic(partition.topic)?;
+        let secret = self.consensus.image.subscription(log.topic)?.secret;
+        let batch = self.invariants.batch_at(partition, position)?;
+        let mut letters = DeadLetter::read_batch(&batch.bytes, secret).into_iter();
+        let letter = letters.find(|letter| letter.position.get() == position)?;
+
+        let history = &mut observed.history;
+        let purpose = Purpose::Correction(history.corrections.len());
+        let failure = self.rng.pick(&["none", "transient", "permanent"]);
+        let value = format!("{failure} {CORRECTED} {}", self.last_request);
+        let failed = &history.dead_letters[index].message;
+        history.corrections.push(Correction {
+            start_us: self.now_us,
+            letter: (failed.offset, failed.redrives),
+            value: value.clone(),
+            reply: Reply::Unknown,
+        });
+        let correction = share::Correction {
+            sequence: letter.sequence,
+            message: Box::new(share::Message {
+                value: Some(value.into()),
+                headers: letter.message.headers.without(headers::OBJECT),
+                ..letter.message
+            }),
+        };
+        let action = ShareAction::RedriveCorrected(correction);
+        self.send_action(client, (log, route), action, purpose);
+        Some(())
+    }
+
     /// Returns `None` if there are no dead letters or too many redrives.
     fn start_redrive(&mut self, group: &str) -> Option<()> {
         let origin = if group == SHADOW_GROUP {
@@ -398,7 +443,11 @@ impl World {
                     .collect(),
                 is_complete: false,
             };
-            self.shares.log(target).history.redrives.push(redrive);
+            // A shadow run delivers the values that the dead letters have.
+            let corrections = origin.history.corrections.clone();
+            let history = &mut self.shares.log(target).history;
+            history.corrections = corrections;
+            history.redrives.push(redrive);
         }
         Some(())
     }
@@ -452,6 +501,14 @@ impl World {
                 if result.is_ok() {
                     self.trace.reach(Feature::Resets);
                 }
+            }
+            (Purpose::Correction(index), Ok(Response::Share(response))) => {
+                let is_applied = **response == ShareResponse::RedriveCorrected(true);
+                history.corrections[*index].reply = if is_applied {
+                    Reply::Applied
+                } else {
+                    Reply::Rejected
+                };
             }
             (Purpose::Purge(end), Ok(_)) => history.purges.push((span.end_us, *end)),
             (Purpose::Skip, Err(rejection @ (Rejection::NotPaused | Rejection::MessageLeased))) => {

@@ -33,6 +33,8 @@ pub struct MessagePlan {
     pub delayed_one_in: u64,
     /// One in N messages fails until it is redriven.
     pub poison_one_in: u64,
+    /// One in N messages has one of a few ids of its key, which other messages have too.
+    pub repeated_one_in: u64,
 }
 
 /// The workload of share groups. A rate of zero disables the behavior.
@@ -54,6 +56,8 @@ pub struct DeliveryPlan {
     pub worker_fault_one_in: u64,
     /// One in N actions of the operator is a skip, and as many are redrives.
     pub repair_one_in: u64,
+    /// One in N actions of the operator redrives a dead letter with a corrected value.
+    pub correction_one_in: u64,
     /// One in N actions of the operator pauses a group.
     pub pause_one_in: u64,
     /// One in N actions of the operator is an offset reset.
@@ -98,6 +102,14 @@ impl Plan {
             if self.administrator.contract_one_in == 0 {
                 messages.other_hash_one_in = rng.pick(&[0, 0, 3]);
             }
+        }
+        if features.has(Feature::Deduplication) {
+            // The window outlasts the run.
+            let window = ("corelog.deduplication.window.ms", "604800000");
+            *settings = configured(settings, &[window]);
+            messages.repeated_one_in = rng.pick(&[2, 4]);
+            messages.keyless_one_in = 0;
+            self.batches_per_publish = &[1];
         }
         if features.has(Feature::Delays) {
             messages.delayed_one_in = rng.pick(&[3, 10]);
@@ -183,6 +195,7 @@ impl DeliveryPlan {
             batches: rng.pick(&[8, 16, 32]) * (1 + u64::from(features.has(Feature::Compaction))),
             worker_fault_one_in: rng.pick(&[5, 20]),
             repair_one_in: rng.pick(&[0, 4, 15]),
+            correction_one_in: u64::from(features.has(Feature::Corrections)) * rng.pick(&[2, 6]),
             pause_one_in: rng.pick(&[0, 0, 30]),
             reset_one_in: u64::from(features.has(Feature::Resets)) * rng.pick(&[10, 30]),
             deletion_one_in: rng.pick(&[0, 0, 0, 20]),

@@ -15,7 +15,7 @@ use corelog_engine::share::{
 };
 use corelog_engine::time::Monotonic;
 
-use super::{Observed, Purpose, messages};
+use super::{CORRECTED, Observed, Purpose, messages};
 use crate::cluster::clients::Client;
 use crate::cluster::requests::{Outcome, PendingRequest};
 use crate::cluster::world::World;
@@ -505,6 +505,9 @@ impl World {
                     .cover_if(history.policy.is_shadow, "shadow delivery");
                 self.trace
                     .cover_if(message.redrives > 0, "redriven delivery");
+                if message.content.value.contains(CORRECTED) {
+                    self.trace.reach(Feature::Corrections);
+                }
                 self.trace.cover_if(
                     message.attempt > 1 && offset < history.log_start_offset,
                     "retry after retention",

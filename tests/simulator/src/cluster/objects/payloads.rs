@@ -285,9 +285,8 @@ impl World {
             "published payload"
         };
         let (header, body) = decompress(&batch.bytes);
-        for (offset, record) in
-            (batch.base..).zip(corelog_batch::record_refs(&header, &body).flatten())
-        {
+        for record in corelog_batch::record_refs(&header, &body).flatten() {
+            let offset = batch.base + record.offset_delta as u64;
             if let Some(reference) = PayloadRef::from_headers(record.headers) {
                 self.trace.cover(situation);
                 self.reach_on(partition, Feature::Payloads);

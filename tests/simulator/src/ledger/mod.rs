@@ -7,17 +7,21 @@
 //! 4. The high watermark and log start offset never decrease, and acknowledged batches are below
 //!    the high watermark.
 //! 5. A producer's batches are stored in sequence order, without gaps.
+//! 6. With a deduplication window, each key and message id is stored once, where its publishes report it ([`repetitions`]).
 //!
 //! In a compacted partition, [`super::cluster::invariants`] checks invariant 3 for the batches that are known.
 //!
 //! A corrupted partition may lose data, but must never serve bytes that were not published to it.
 
-use std::collections::BTreeMap;
+pub mod repetitions;
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use corelog_batch::{BatchHeader, HEADER_BYTES};
 use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::metadata::TimestampType;
+use corelog_engine::producer::RepeatedRecord;
 
 use super::batches::{GeneratedBatch, ProducerSequence, sequence_after};
 use super::violation::{CheckResult, Violation, ensure};
@@ -40,6 +44,8 @@ pub struct SentBatch {
     pub has_append_time: bool,
     /// Whether a broker wrote the batch to end a transaction.
     pub is_marker: bool,
+    /// The indexes of the records that a deduplication window has left out, once the batch was acknowledged or read.
+    pub omitted: Option<BTreeSet<u64>>,
 }
 
 /// The observed history of one partition.
@@ -63,6 +69,7 @@ pub struct PartitionHistory {
     pub uses_append_time: bool,
     is_internal: bool,
     is_compacted: bool,
+    deduplicates: bool,
     corrupted: bool,
 }
 
@@ -73,6 +80,8 @@ pub struct Ledger {
     by_body: BTreeMap<(u32, usize), Vec<BatchIndex>>,
     partitions: BTreeMap<PartitionId, PartitionHistory>,
     has_markers: bool,
+    /// The records that acknowledgments have reported as repeated.
+    repeated: Vec<(BatchIndex, RepeatedRecord)>,
 }
 
 fn body_fingerprint(bytes: &[u8]) -> (u32, usize) {
@@ -217,6 +226,7 @@ impl Ledger {
             acknowledged: false,
             has_append_time: false,
             is_marker: false,
+            omitted: None,
         });
         index
     }
@@ -420,7 +430,8 @@ impl Ledger {
         let index = if self.has_markers && header.attributes.is_control() {
             Some(self.find_marker(partition, header, bytes))
         } else {
-            self.find(partition, bytes)
+            let unchanged = self.find(partition, bytes);
+            unchanged.or_else(|| self.find_original(partition, header, bytes))
         };
         let index = index.ok_or_else(|| {
             Violation::new(
@@ -429,6 +440,7 @@ impl Ledger {
             )
         })?;
         self.record_offset(partition, base, index)?;
+        self.record_stored(index, header, bytes)?;
         if self
             .history(partition)
             .is_some_and(|history| history.uses_append_time)
@@ -581,8 +593,10 @@ impl Ledger {
             .flat_map(|history| &history.by_offset);
         by_offset
             .filter(|(_, index)| !self.sent[**index].is_marker)
-            .flat_map(|(base_offset, index)| {
-                (*base_offset..).zip(self.sent[*index].batch.timestamps.iter().copied())
+            .flat_map(|(&base_offset, index)| {
+                let sent = &self.sent[*index];
+                let records = (base_offset..).zip(sent.batch.timestamps.iter().copied());
+                records.filter(move |(offset, _)| !sent.is_omitted(offset - base_offset))
             })
             .filter(move |(offset, _)| (from..to).contains(offset))
     }
