@@ -308,10 +308,14 @@ fn topic_alter_is_atomic() {
         shell.run(&format!("{both} --dry-run"), ""),
         "topic orders: would be altered\n  partitions = 4\n  retention.ms = 3600000\n"
     );
+    assert_eq!(
+        shell.run_json(&format!("{both} --dry-run"))[0]["dry_run"],
+        true
+    );
     assert_eq!(shell.partition_count("orders"), 2);
     assert_eq!(shell.setting("orders", "retention.ms"), before);
 
-    shell.run(both, "");
+    assert_eq!(shell.run_json(both)[0]["dry_run"], false);
     assert_eq!(shell.partition_count("orders"), 4);
     assert_eq!(shell.setting("orders", "retention.ms"), "3600000");
 
@@ -755,6 +759,33 @@ fn cluster_wait_starts_before_the_broker() {
     for (mut child, notes) in waiting {
         let status = wait::for_value("the command exits", || child.try_wait().unwrap());
         assert!(status.success(), "{:?}", Vec::from_iter(notes));
+    }
+}
+
+#[test]
+fn growth_names_the_producers_that_can_fail() {
+    let shell = Shell::start();
+    for (index, (setting, change, expected)) in [
+        ("order=none", "-p 2", ""),
+        ("order=none", "-p 2 -c corelog.order=key", "acks=0"),
+        ("order=key", "-p 2", "linger.ms"),
+        ("partitioner=routed", "-p 2", "slot table"),
+        ("partitioner=routed", "--move-key a", "slot table"),
+    ]
+    .into_iter()
+    .enumerate()
+    {
+        shell.run(
+            &format!("topic create t{index} -p 1 -c corelog.{setting}"),
+            "",
+        );
+        let output = shell.try_run(&format!("topic alter t{index} {change} --dry-run"), "");
+        let notes = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.success() && notes.contains(expected),
+            "{output:?}"
+        );
+        assert_eq!(notes.is_empty(), expected.is_empty(), "{notes}");
     }
 }
 

@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use corelog_api::operations;
 use corelog_api::topics::{
-    ChangeTopicRequest, DeleteBefore, DeleteMessagesRequest, TopicDescription,
+    ChangeTopicRequest, DeleteBefore, DeleteMessagesRequest, Topic, TopicDescription,
 };
+use corelog_api::{Verbatim, operations};
 use corelog_client::admin::AdminClient;
 use corelog_client::batch::{SlotRange, SlotTable};
+use serde::Serialize;
 
 use crate::command::http_client::ConnectionArguments;
 use crate::command::no_such_partition;
@@ -78,6 +79,14 @@ fn parse_before(text: &str) -> Result<Bound, String> {
     }
 }
 
+/// The result of `alter`.
+#[derive(Serialize)]
+struct Altered {
+    #[serde(flatten)]
+    topic: Verbatim<Topic<'static>>,
+    dry_run: bool,
+}
+
 /// Changes the settings and the partition count of a topic atomically.
 pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure> {
     let topic = &arguments.topic;
@@ -106,13 +115,19 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
         !request.settings.is_empty() && describe().is_ok_and(has_unchecked_records);
     let retention = request.settings.get(RETENTION);
     let previous_retention_ms = retention.and_then(|_| retention_ms(&brokers, topic));
-    let checks_keys =
-        |topic: TopicDescription<'_>| topic.placement.is_some() && has_records(&topic);
-    if arguments.partitions.is_some() && describe().is_ok_and(checks_keys) {
+    let grows = request.partitions.is_some() || !request.move_slots.is_empty();
+    let order = request
+        .settings
+        .get("corelog.order")
+        .and_then(Option::as_deref);
+    let sets_order = order.is_some_and(|order| order != "none");
+    if grows
+        && let Some(warning) = describe()
+            .ok()
+            .and_then(|topic| growth_warning(&topic, sets_order))
+    {
         output.note(&format!(
-            "running Java, librdkafka and franz-go producers of {topic} follow this change by themselves; other Kafka clients, an idle \
-             franz-go producer, and any producer during a failover can get INVALID_PARTITIONS for keys that move \
-             (docs/partitions.md#producers)"
+            "{warning}; such records are not stored, and later ones of their keys can overtake them (docs/partitions.md#producers)"
         ));
     }
     let changed = brokers.call(&operations::change_topic(topic, &request).verbatim())?;
@@ -147,13 +162,17 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
     } else {
         "altered"
     };
-    output.result(&changed, |changed| {
+    let result = Altered {
+        topic: changed,
+        dry_run,
+    };
+    output.result(&result, |result| {
         let mut text = format!("topic {topic}: {status}");
         if let Some(count) = request.partitions {
             text += &format!("\n  partitions = {count}");
         }
         for slot in &request.move_slots {
-            let added = changed.partitions.saturating_sub(1);
+            let added = result.topic.partitions.saturating_sub(1);
             text += &format!("\n  slot {slot} moves to the new partition {added}");
         }
         for (name, value) in &request.settings {
@@ -161,6 +180,25 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
         }
         text
     })
+}
+
+/// Names the producers that can fail while the topic grows, unless it does not check keys. `sets_order` starts those checks.
+fn growth_warning(topic: &TopicDescription<'_>, sets_order: bool) -> Option<&'static str> {
+    if topic
+        .slots
+        .as_ref()
+        .is_some_and(|slots| !slots.ranges.is_empty())
+    {
+        return Some(
+            "the topic is routed, so every Kafka producer gets INVALID_PARTITIONS (with acks=0, no error) for keys that move, \
+             until it has read the new slot table",
+        );
+    }
+    (topic.placement.is_some() || sets_order).then_some(
+        "running Java, librdkafka and franz-go producers follow this change by themselves, but can get INVALID_PARTITIONS for keys \
+         that move with a linger.ms above 1 s, a backlog of more than 15 s, or during a failover; so can an idle or non-idempotent \
+         franz-go producer and other Kafka clients, and with acks=0 any producer can lose records without an error",
+    )
 }
 
 /// `None` unless the topic is routed.
