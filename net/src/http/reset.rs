@@ -6,7 +6,7 @@ use corelog_api::groups as api;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::metadata::{Isolation, OffsetQuery};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{FoundOffset, GroupDescription, PartitionDescription};
+use corelog_engine::request::{FoundOffset, GroupDescription, GroupState, PartitionDescription};
 
 use super::enums::ToEngine;
 use super::fetch::validate_offset;
@@ -148,6 +148,16 @@ pub fn check_consumers(group: &GroupDescription) -> Result<Option<String>, Probl
             idle_ms / 1_000
         )
     }))
+}
+
+/// The warning for the reset of a consumer group that does not exist.
+pub fn creation_warning(group: &GroupDescription, dry_run: bool) -> Option<String> {
+    let outcome = if dry_run {
+        "does not exist, and the reset would create it"
+    } else {
+        "did not exist, and the reset has created it"
+    };
+    (group.state == GroupState::Dead).then(|| format!("This group {outcome} as a consumer group."))
 }
 
 /// The warning for the reset of a share group with `leased` messages.

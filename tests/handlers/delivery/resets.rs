@@ -22,7 +22,9 @@ fn reset_is_refused_with_members_and_warns_of_other_consumers() {
         response["warnings"][0].as_str().map(str::to_owned)
     };
 
-    assert_eq!(warning("standalone", true), None);
+    assert!(warning("new", true).unwrap().contains("would create it"));
+    assert!(warning("new", false).unwrap().contains("has created it"));
+    assert_eq!(warning("new", false), None);
     let mut kafka = Connection::open(&fixture.cluster.addresses()[0]).unwrap();
     kafka.commit("standalone", "jobs", 0, 1).unwrap();
     assert!(

@@ -12,8 +12,8 @@ use corelog_engine::request::{
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::http::offsets::{commit_response, validate_commit};
 use corelog_net::http::reset::{
-    ResetOffset, ResetRequest, check_consumers, lease_warning, offset_query, reset_out_of_range,
-    reset_response, resolve_target, validate_reset,
+    ResetOffset, ResetRequest, check_consumers, creation_warning, lease_warning, offset_query,
+    reset_out_of_range, reset_response, resolve_target, validate_reset,
 };
 use corelog_net::http::{HttpResponse, Problem, RetainedRange};
 use corelog_runtime::tenants::{collect_yielding, consume_budget};
@@ -107,6 +107,7 @@ pub(crate) async fn reset_offsets(
         warnings.extend(lease_warning(leased));
         previous
     } else {
+        warnings.extend(creation_warning(&described, request.dry_run));
         let previous = previous_offsets(context, group, &partitions).await?;
         if !request.dry_run {
             commit_targets(context, group, &targets).await?;
