@@ -313,14 +313,13 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
             };
             submit_change(&arguments.connection, change, output)
         }
-        ClusterCommand::Cordon(CordonArguments { cancel, target }) => {
+        ClusterCommand::Cordon(CordonArguments {
+            cancel: true,
+            target,
+        }) => cancel_cordon(&target.connection, target.broker, output),
+        ClusterCommand::Cordon(CordonArguments { target, .. }) => {
             let broker = target.broker;
-            let change = if *cancel {
-                ClusterChange::CancelCordon { broker }
-            } else {
-                ClusterChange::Cordon { broker }
-            };
-            submit_change(&target.connection, change, output)
+            submit_change(&target.connection, ClusterChange::Cordon { broker }, output)
         }
         ClusterCommand::Drain(arguments) => drain::run(arguments, output),
         ClusterCommand::SetPool { target, pool } => {
@@ -354,6 +353,29 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
 fn status(brokers: &AdminClient) -> Result<Cluster, Failure> {
     let rank = |status: &Cluster| u8::from(status.controller_id.is_none());
     Ok(brokers.call_best(&operations::describe_cluster(), rank)?)
+}
+
+/// Ends a cordon. The controller also accepts that for a broker without one, because a client may repeat the request.
+fn cancel_cordon(
+    connection: &ConnectionArguments,
+    broker: u32,
+    output: &Output,
+) -> Result<(), Failure> {
+    let brokers = connection.discover()?;
+    // Any other state, such as `down`, can hide a cordon.
+    let is_unrestricted = status(&brokers).is_ok_and(|status| {
+        let mut brokers = status.brokers.iter();
+        brokers.any(|listed| listed.id == broker && listed.state == BrokerState::Up)
+    });
+    let change = ClusterChange::CancelCordon { broker };
+    brokers.call(&operations::change_cluster(&change))?;
+    output.result(&json!(change), |_| {
+        if is_unrestricted {
+            format!("broker {broker} was not cordoned, so nothing has changed")
+        } else {
+            format!("broker {broker} has no cordon now")
+        }
+    })
 }
 
 /// Submits a change to the controller and prints a confirmation.

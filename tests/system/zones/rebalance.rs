@@ -55,6 +55,7 @@ fn start_unbalanced() -> TestCluster {
             .all(|status| status.is_some_and(|status| status["brokers"][3]["state"] == "cordoned"))
     });
     cluster.create_topic(TOPIC, 4).unwrap();
+    assert!(run(broker, "cordon 3 --cancel").contains("was not cordoned"));
     run(broker, "cordon 4 --cancel");
     cluster
 }
