@@ -1,26 +1,30 @@
 #!/usr/bin/env python3
-"""Measures share groups against plain fetches and against Apache Kafka, as ratios within one run.
+"""Measures share groups against plain consumers and against other systems, within one run.
 
     cargo build --release && cargo build --release -p corelog-client --features tokio --example share_workers
-    benches/delivery.py --directory /var/tmp/corelog-delivery [--zones 3] [--only PART]...
+    benches/delivery.py --directory /var/tmp/corelog-delivery [--zones 3] [--only PART]... [--quick]
 
-Prints Markdown tables and exits with status 1 if a target is missed. Takes about five minutes, and needs Go.
-Only the part `unordered` needs Java and Maven.
+Prints Markdown tables and exits with status 1 if a target is missed. The part `compare` takes up to ten minutes, and the
+others five together. Needs Go, and for the parts `compare` and `unordered` also Java and Maven.
 """
 
 import argparse
+import contextlib
 import itertools
+import os
 import pathlib
 import shutil
 import statistics
+import subprocess
 import sys
 import time
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
 
 import kafka
+import queues
 from fixtures import Corelog
-from processes import ROOT, progress, run, wait_for
+from processes import ROOT, progress, run, split_cpus, start, wait_for
 from targets import header, missed, row
 from workloads import build_load, load
 
@@ -49,10 +53,7 @@ def unordered():
         ours = consumption_rates(corelog.bootstrap, 1)
     version, directory = kafka.install(), ARGUMENTS.directory / "kafka"
     shutil.rmtree(directory, ignore_errors=True)
-    # The largest window that Kafka allows. Short heartbeats only shorten the wait for an assignment.
-    settings = {"group.share.partition.max.record.locks": 10_000, "group.share.max.partition.max.record.locks": 10_000,
-                "group.share.heartbeat.interval.ms": 500, "group.share.min.heartbeat.interval.ms": 500}
-    cluster = kafka.Kafka(directory, ARGUMENTS.zones, settings)
+    cluster = kafka.Kafka(directory, ARGUMENTS.zones, queues.ShareGroup.broker_settings)
     try:
         cluster.start_cluster()
         theirs = consumption_rates(cluster.bootstrap().split(",")[0], 6)
@@ -80,34 +81,74 @@ def strict():
         row("strict order, 100 keys", f"{records / seconds:,.0f}", f"{records * ARGUMENTS.zones / (after - before):.1f}", target="", is_met=True)
 
 
-def busy_key():
-    records = 500_000
-    header("`consume --share`, one key", "messages per second")
-    with start_corelog(zones=ARGUMENTS.zones) as corelog:
-        corelog.call("topics", name="load", partitions=1, settings=KEY_ORDER)
-        load(corelog.bootstrap, "publish", records=records, keys=1, record_bytes=100)
-        started = time.monotonic()
-        run(ARGUMENTS.release / "corelog", "consume", "load", "--share", f"--group={next(GROUPS)}", "--from=earliest",
-            f"--max-records={records}", "--format=json", f"--bootstrap={corelog.bootstrap}")
-        rate = records / (time.monotonic() - started)
-    row("100-byte messages", f"{rate:,.0f}", target="10,000", is_met=rate >= 10_000)
+def printing_rate(corelog, records, *flags):
+    """Returns the messages per second of `consume` in a new group, from its first output to its last."""
+    command = [ARGUMENTS.release / "corelog", "consume", "load", *flags, f"--group={next(GROUPS)}", "--from=earliest",
+               f"--max-records={records}", "--format=%k\n", f"--bootstrap={corelog.bootstrap}"]
+    with start(command, os.devnull, stdout=subprocess.PIPE, stderr=None) as consumer:
+        arrivals = [(time.monotonic(), chunk.count(b"\n")) for chunk in iter(consumer.stdout.read1, b"")]
+    if consumer.returncode:
+        sys.exit("consume failed")
+    return (records - arrivals[0][1]) / (arrivals[-1][0] - arrivals[0][0])
 
 
-def ordered():
-    with start_corelog(zones=ARGUMENTS.zones) as corelog:
-        corelog.call("topics", name="load", partitions=1, settings=KEY_ORDER | {"corelog.retry.backoff.ms": "100"})
-        load(corelog.bootstrap, "publish", records=200_000, keys=10_000)
+def key_order():
+    """Compares an ordered share group with a consumer group that reads the same messages with the same client."""
+    header("`consume`, messages per second", "consumer group", "ordered share group", "ratio")
+    for keys, record_bytes, records in ((1, 100, 100_000), (10_000, 100, 300_000), (10_000, 1_000, 300_000)):
+        records //= 10 if ARGUMENTS.quick else 1
+        with start_corelog(zones=ARGUMENTS.zones) as corelog:
+            corelog.call("topics", name="load", partitions=queues.PARTITIONS, settings=KEY_ORDER)
+            load(corelog.bootstrap, "publish", records=records, keys=keys, record_bytes=record_bytes)
+            rounds = [(printing_rate(corelog, records), printing_rate(corelog, records, "--share")) for _ in range(3)]
+        plain, shared = map(statistics.median, zip(*rounds))
+        target, is_met = ("10,000 a second", shared >= 10_000) if keys == 1 else ("0.5", shared >= plain / 2)
+        row(f"{keys:,} {'key' if keys == 1 else 'keys'}, {record_bytes:,} bytes", f"{plain:,.0f}", f"{shared:,.0f}",
+            f"{shared / plain:.2f}", target=target, is_met=is_met)
 
-        def rate(workers, poisoned_percent, seconds):
-            program = ARGUMENTS.release / "examples/share_workers"
-            return float(run(program, corelog.bootstrap, "load", next(GROUPS), workers, poisoned_percent, seconds))
 
-        rounds = [(rate(1, 0, 2), rate(64, 0, 6), rate(64, 1, 6)) for _ in range(3)]
+@contextlib.contextmanager
+def running(kinds, brokers):
+    """Yields a list of queues, which share one cluster."""
+    directory = ARGUMENTS.directory / kinds[0].name
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir()
+    first, *others = started = [kind(ARGUMENTS.release / "corelog", brokers) for kind in kinds]
+    try:
+        progress(first.install())
+        first.start_cluster(directory, split_cpus(sorted(os.sched_getaffinity(0)), brokers)[0])
+        for queue in others:
+            queue.attach(first.brokers)
+        yield started
+    finally:
+        for queue in reversed(started):
+            queue.stop()
+    shutil.rmtree(directory)
+
+
+def scaling():
+    with running([queues.Corelog], ARGUMENTS.zones) as [corelog]:
+        def rate(handlers, poison_percent):
+            messages = queues.backlog(handlers * (50 if ARGUMENTS.quick else 400), poison_percent=poison_percent)
+            return queues.drain(corelog, messages, work_ms=10, partitions=1, count=1, concurrency=handlers)[0]
+
+        rounds = [(rate(1, 0), rate(64, 0), rate(64, 1)) for _ in range(3)]
     one, many, poisoned = map(statistics.median, zip(*rounds))
     header("10,000 keys, one partition, 10 ms handler", "processed per second", "ratio")
     row("1 worker", f"{one:,.0f}", "", target="", is_met=True)
     row("64 workers", f"{many:,.0f}", f"{many / one:.1f}", target="40", is_met=many >= 40 * one)
-    row("64 workers, 1% of the keys poisoned", f"{poisoned:,.0f}", f"{poisoned / many:.2f}", target="0.9", is_met=poisoned > 0.9 * many)
+    row("64 workers, 1% poison", f"{poisoned:,.0f}", f"{poisoned / many:.2f}", target="0.9", is_met=poisoned > 0.9 * many)
+
+
+def compare():
+    """Compares the work queues of peers/queues.py, each on three brokers."""
+    results = {}
+    for kinds in queues.CLUSTERS:
+        with running(kinds, 3) as started:
+            results |= {queue.title: queues.measure(queue, ARGUMENTS.quick) for queue in started}
+    print(queues.table(results))
+    if any(counts["lost"] or counts["out_of_order"] for trials in results["corelog"].values() for _, counts in trials):
+        missed.append("corelog lost or reordered messages")
 
 
 def parked():
@@ -135,12 +176,13 @@ def parked():
 
 
 if __name__ == "__main__":
-    PARTS = {part.__name__: part for part in (unordered, strict, busy_key, ordered, parked)}
+    PARTS = {part.__name__: part for part in (unordered, strict, key_order, scaling, parked, compare)}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--directory", type=lambda it: pathlib.Path(it).resolve(), required=True, help="a directory on the disk under test")
     parser.add_argument("--release", type=pathlib.Path, default=ROOT / "target/release", help="the directory of the release build")
-    parser.add_argument("--zones", type=int, choices=(1, 3), default=1, help="brokers, except in the part `parked`")
+    parser.add_argument("--zones", type=int, choices=(1, 3), default=1, help="brokers, except in the parts `parked` and `compare`")
     parser.add_argument("--only", action="append", choices=PARTS)
+    parser.add_argument("--quick", action="store_true", help="smoke test of `key_order`, `scaling` and `compare`, with few messages")
     ARGUMENTS = parser.parse_args()
     ARGUMENTS.directory.mkdir(parents=True, exist_ok=True)
     build_load()

@@ -33,21 +33,26 @@ PLAIN = "org.apache.kafka.common.security.plain.PlainLoginModule required"
 SCRAM = "org.apache.kafka.common.security.scram.ScramLoginModule required"
 
 
-def install():
-    """Installs the pinned Kafka version under target/ if necessary, and returns the version."""
-    manifest = HERE / "kafka/pom.xml"
-    wanted, marker = manifest.read_text(), PROGRAMS / "installed.xml"
+def install_libraries(name):
+    """Copies the dependencies of `name`/pom.xml under target/ if necessary, and returns their directory."""
+    manifest, directory = HERE / name / "pom.xml", INSTALLED / name
+    wanted, marker = manifest.read_text(), directory / "installed.xml"
     INSTALLED.mkdir(parents=True, exist_ok=True)
-    with open(INSTALLED / "kafka.lock", "w") as lock:
+    with open(INSTALLED / f"{name}.lock", "w") as lock:
         # Serialize concurrent installations.
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not marker.exists() or marker.read_text() != wanted:
-            shutil.rmtree(PROGRAMS, ignore_errors=True)
-            PROGRAMS.mkdir()
+            shutil.rmtree(directory, ignore_errors=True)
+            directory.mkdir()
             run("mvn", "--batch-mode", "--quiet", "-Dstyle.color=never", "--file", manifest,
-                f"-DbuildDirectory={PROGRAMS}", "compile")
+                f"-DbuildDirectory={directory}", "compile")
             marker.write_text(wanted)
-    (broker,) = PROGRAMS.glob("libraries/kafka-server-[0-9]*.jar")
+    return directory / "libraries"
+
+
+def install():
+    """Installs the pinned Kafka version if necessary, and returns the version."""
+    (broker,) = install_libraries("kafka").glob("kafka-server-[0-9]*.jar")
     return broker.stem.removeprefix("kafka-server-")
 
 

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
-"""Tests the statistics and CPU assignment. Has no dependencies: benches/peers/self_test.py"""
+"""Tests the statistics, the delivery checker and CPU assignment. Has no dependencies: benches/peers/self_test.py"""
 
 import unittest
 
+from deliveries import Message, check
 from processes import cpu_list, split_cpus
 from report import interval, check_targets, is_improving, is_rising, panels, table
 
@@ -66,6 +67,17 @@ class SelfTest(unittest.TestCase):
         self.assertEqual(split_cpus([0, 1, 2, 3], 3), ([[0, 1, 2, 3]] * 3, [0, 1, 2, 3]))
         self.assertEqual(split_cpus(cpu_list("0-7"), 3), ([[0, 1], [2, 3], [4, 5]], [6, 7]))
         self.assertEqual(cpu_list("0-2,8"), [0, 1, 2, 8])
+
+    def test_checker_counts_lost_duplicated_and_reordered_messages(self):
+        messages = [Message(key) for key in (1, 1, 1, 2, 2, 3)]
+        finished_us, counts = check(messages, b"0 30\n1 10\n2 20\n3 5\n4 6\n3 7\n4 8\n")
+        self.assertEqual(+counts, {"published": 6, "out_of_order": 2, "duplicated": 2, "lost": 1})
+        self.assertEqual(finished_us[3], 5)
+
+    def test_checker_lets_a_key_wait_for_poison_but_not_overtake_its_retry(self):
+        messages = [Message(1, True), Message(1), Message(2, True), Message(2), Message(3, True), Message(3)]
+        _, counts = check(messages, b"0 1\n0 2\n2 1\n3 2\n2 3\n4 1\n4 2\n5 3\n")
+        self.assertEqual(+counts, {"published": 6, "poison": 3, "poison_attempts": 6, "held": 1, "out_of_order": 1})
 
 
 if __name__ == "__main__":

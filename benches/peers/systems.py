@@ -246,13 +246,14 @@ class Nats(System):
         clients, peers = free_ports(self.count), free_ports(self.count)
         self.addresses = ",".join(f"nats://127.0.0.1:{port}" for port in clients)
         routes = ", ".join(f'"nats://127.0.0.1:{port}"' for port in peers)
+        settings = "".join(f", {name.removeprefix('jetstream.')}: {value}" for name, value in self.settings.items())
         for index in range(self.count):
             server_dir = directory / f"server-{index + 1}"
             server_dir.mkdir()
             cluster = f'cluster {{ name: "peers", listen: "127.0.0.1:{peers[index]}", routes: [{routes}] }}\n'
             (server_dir / "nats.conf").write_text(
                 f'server_name: "server-{index + 1}"\nlisten: "127.0.0.1:{clients[index]}"\n'
-                f'jetstream {{ store_dir: "{server_dir}/data", sync_interval: always }}\n' + (cluster if self.count > 1 else "")
+                f'jetstream {{ store_dir: "{server_dir}/data"{settings} }}\n' + (cluster if self.count > 1 else "")
             )
             command = [self.programs / "nats-server", "--config", server_dir / "nats.conf"]
             self.launches.append(functools.partial(start, command, server_dir / "log", cpus[index]))

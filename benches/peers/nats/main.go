@@ -34,16 +34,19 @@ type arguments struct {
 	seconds       int
 	warmUpSeconds int
 	brokerPids    string
+	concurrency   int
+	attempts      int
+	ackWait       time.Duration
 }
 
 func main() {
 	log.SetFlags(0)
 	commands := map[string]func(*arguments) (any, error){
 		"create": create, "delete": remove, "publish": publish, "round-trip": roundTrip, "consume": consume,
-		"failover": failover,
+		"failover": failover, "publish-lines": publishLines, "work": work,
 	}
 	if len(os.Args) < 2 || commands[os.Args[1]] == nil {
-		log.Fatal("usage: nats create|delete|publish|round-trip|consume|failover [--help]")
+		log.Fatal("usage: nats create|delete|publish|round-trip|consume|failover|publish-lines|work [--help]")
 	}
 	var a arguments
 	flags := flag.NewFlagSet(os.Args[1], flag.ExitOnError)
@@ -60,6 +63,9 @@ func main() {
 	flags.IntVar(&a.seconds, "seconds", 10, "measurement duration")
 	flags.IntVar(&a.warmUpSeconds, "warm-up-seconds", 2, "warm-up duration")
 	flags.StringVar(&a.brokerPids, "broker-pid", "", "comma-separated server PIDs")
+	flags.IntVar(&a.concurrency, "concurrency", 1, "handlers of a worker")
+	flags.IntVar(&a.attempts, "attempts", 3, "deliveries of a message that fails")
+	flags.DurationVar(&a.ackWait, "ack-wait", 0, "time until an unacknowledged message is redelivered; 0 means the server's default")
 	_ = flags.Parse(os.Args[2:])
 	if a.partitions < 1 || a.producers < 1 || a.recordBytes < 8 || a.inFlight < 1 || a.seconds < 1 || a.peak <= 0 || a.rate < 0 {
 		log.Fatal("counts, --peak and --seconds must be positive, --rate must not be negative, and --record-bytes must be at least 8")
@@ -89,14 +95,13 @@ func create(a *arguments) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-	defer cancel()
 	for partition := range a.partitions {
 		name := a.stream(partition)
 		config := jetstream.StreamConfig{
 			Name: name, Subjects: []string{name}, Storage: jetstream.FileStorage, Replicas: a.replicas, MaxBytes: a.maxBytes,
 		}
-		if _, err := js.CreateOrUpdateStream(ctx, config); err != nil {
+		// A cluster without a leader does not respond, so the request keeps the client's short default timeout.
+		if _, err := js.CreateOrUpdateStream(context.Background(), config); err != nil {
 			return nil, fmt.Errorf("stream %s: %w", name, err)
 		}
 	}

@@ -1,0 +1,306 @@
+"""The systems as work queues, and the situations in which ../delivery.py compares them.
+
+A message's value is `NUMBER WORK_MS ok|poison PADDING`. Every worker has the same handler: it sleeps for WORK_MS,
+appends `NUMBER UNIX_TIME_US` to the worker's log with one system call, and then fails if the message is poison.
+A group has the name of its topic.
+"""
+
+import collections
+import contextlib
+import itertools
+import os
+import pathlib
+import random
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+
+import kafka
+import systems
+from deliveries import Message, check, healthy
+from processes import HERE, INSTALLED, progress, run, start, terminate_all, wait_for
+
+WORKERS, CONCURRENCY, PARTITIONS, ATTEMPTS = 2, 64, 6, 3
+VALUE_BYTES, KEYS, BACKLOG_MESSAGES = 100, 10_000, 200_000
+STREAM_RATE, STREAM_KEYS, WORK_MS = 1_000, 1_000, 10
+# Messages count as lost after this long without a call of a handler. It exceeds every system's failure timeout.
+SILENCE_S = 60
+TOPICS = (f"work-{number}" for number in itertools.count())
+
+
+class Queue:
+    """Adds workers to a system."""
+
+    # Replaces the default of another system's timeout for a dead worker, to shorten a smoke test.
+    failure_timeout_s = None
+    # The situations are repeated for about this long, which warms the system up.
+    rounds_s = 40
+    busy_key_messages = BACKLOG_MESSAGES
+
+    def add_topic(self, topic, partitions):
+        self.topics[topic] = partitions
+        wait_for(f"{self.title}: topic {topic}", lambda: self.try_create(topic), self.processes, interval_s=0.5)
+
+    def publisher(self, topic):
+        """Returns a command that publishes the lines KEY:VALUE of its input."""
+        return [self.corelog, "publish", topic, "--key-delimiter=:", "--linger-ms=0", f"--bootstrap={self.bootstrap()}"]
+
+    def start_worker(self, topic, log, concurrency):
+        with open(log, "a") as output:
+            return start(self.worker(topic, concurrency), os.devnull, stdout=output, stderr=None)
+
+    def stop_workers(self, workers):
+        terminate_all(workers)
+
+
+class Corelog(Queue, systems.Corelog):
+    topic_settings = {"corelog.order": "key", "corelog.retry.max.attempts": ATTEMPTS}
+
+    def worker(self, topic, concurrency):
+        return [self.corelog.parent / "examples/share_workers", self.bootstrap(), topic, concurrency]
+
+
+class ShareGroup(Queue, systems.Kafka):
+    name, title = "share", "Kafka share group"
+    # The largest window that Kafka allows. The other settings only shorten the wait for an assignment to both workers.
+    broker_settings = {
+        "group.share.partition.max.record.locks": 10_000, "group.share.max.partition.max.record.locks": 10_000,
+        "group.share.heartbeat.interval.ms": 500, "group.share.min.heartbeat.interval.ms": 500,
+        "group.initial.rebalance.delay.ms": 500,
+    }
+    classes = INSTALLED / "workers/classes"
+    libraries, rounds_s = "kafka", 160
+
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self.idle_workers = []
+
+    def install(self):
+        versions, libraries = super().install(), kafka.install_libraries("workers")
+        run("javac", "-proc:none", "-d", self.classes, "-cp", f"{kafka.PROGRAMS}/libraries/*:{libraries}/*", HERE / "workers/Workers.java")
+        (jar,) = libraries.glob("parallel-consumer-core-*.jar")
+        return versions | {"Parallel Consumer": jar.stem.rpartition("-")[2]}
+
+    def client_settings(self):
+        return []
+
+    def start_worker(self, topic, log, concurrency):
+        if self.idle_workers:
+            worker = self.idle_workers.pop()
+        else:
+            # With a fixed buffer size, the Parallel Consumer would log a warning in every round of its control loop.
+            command = ["java", "-Xms512m", "-Xmx512m", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error", "-cp",
+                       f"{self.classes}:{kafka.install_libraries(self.libraries)}/*", "Workers", self.name, self.bootstrap(),
+                       concurrency, ATTEMPTS, *self.client_settings()]
+            worker = start(command, os.devnull, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=None, text=True)
+        print(topic, log, file=worker.stdin, flush=True)
+        return worker
+
+    def stop_workers(self, workers):
+        alive = [worker for worker in workers if worker.poll() is None]
+        for worker in alive:
+            print("stop", file=worker.stdin, flush=True)
+        self.idle_workers += [worker for worker in alive if worker.stdout.readline()]
+
+    def stop(self):
+        terminate_all(self.idle_workers)
+        super().stop()
+
+
+class ParallelConsumer(ShareGroup):
+    name, title = "parallel", "Parallel Consumer"
+    # It runs with the Kafka client that it was released with.
+    libraries, rounds_s = "workers", 90
+    # Its control loop sleeps for a millisecond between two messages of a key.
+    busy_key_messages = 4_000
+
+    def client_settings(self):
+        return [f"session.timeout.ms={self.failure_timeout_s * 1000}"] if self.failure_timeout_s else []
+
+
+class JetStream(Queue, systems.Nats):
+    title, settings = "NATS JetStream", {}
+
+    def add_topic(self, topic, _partitions):
+        self.create(topic, 1)
+
+    def publisher(self, topic):
+        return self.streams("publish-lines", topic)
+
+    def worker(self, topic, concurrency):
+        return [*self.streams("work", topic), f"--concurrency={concurrency}", f"--attempts={ATTEMPTS}",
+                f"--ack-wait={self.failure_timeout_s or 0}s"]
+
+
+# The queues of one list use the same brokers.
+CLUSTERS = [[Corelog], [ShareGroup, ParallelConsumer], [JetStream]]
+
+
+class Trial(contextlib.ExitStack):
+    """A new topic with a publisher, and the workers that consume it."""
+
+    def __init__(self, queue, work_ms, partitions=PARTITIONS):
+        super().__init__()
+        self.queue, self.work_ms, self.topic = queue, work_ms, next(TOPICS)
+        self.messages, self.workers, self.logs = [], [], []
+        # In memory, so that a handler never waits for the brokers' disk.
+        self.directory = pathlib.Path(self.enter_context(tempfile.TemporaryDirectory(dir="/dev/shm")))
+        queue.add_topic(self.topic, partitions)
+        self.callback(queue.delete, self.topic)
+        self.callback(queue.stop_workers, self.workers)
+        self.publisher = start(queue.publisher(self.topic), os.devnull, stdin=subprocess.PIPE, stderr=None, text=True)
+        self.callback(terminate_all, [self.publisher])
+
+    def publish(self, messages):
+        for message in messages:
+            value = f"{len(self.messages)} {self.work_ms} {'poison' if message.is_poison else 'ok'} "
+            self.publisher.stdin.write(f"{message.key}:{value.ljust(VALUE_BYTES, 'x')}\n")
+            self.messages.append(message)
+        self.publisher.stdin.flush()
+
+    def finish_publishing(self):
+        if not self.queue.drain([self.publisher]):
+            sys.exit(f"{self.queue.title}: the publisher failed")
+
+    def start_workers(self, count=WORKERS, concurrency=CONCURRENCY):
+        for index in range(count):
+            self.logs.append(self.directory / str(index))
+            self.logs[-1].touch()
+            self.workers.append(self.queue.start_worker(self.topic, self.logs[-1], concurrency))
+
+    def stream(self, seconds):
+        """Publishes at a fixed rate, and returns the numbers of the messages."""
+        first, started = len(self.messages), time.time()
+        for index in range(int(seconds * STREAM_RATE)):
+            due = started + index / STREAM_RATE
+            time.sleep(max(0, due - time.time()))
+            self.publish([Message(random.randrange(STREAM_KEYS), due_us=int(due * 1e6))])
+        return range(first, len(self.messages))
+
+    def start_stream(self):
+        """Starts the workers, and publishes until each has joined and they have had time to catch up."""
+        self.start_workers()
+        wait_for(f"{self.queue.title}: every worker to get a message",
+                 lambda: self.stream(0.5) and all(log.stat().st_size for log in self.logs), self.workers, interval_s=0)
+        self.stream(2)
+
+    def read_logs(self):
+        # A read can see part of a concurrent write.
+        return b"".join(text[:text.rfind(b"\n") + 1] for text in map(pathlib.Path.read_bytes, self.logs))
+
+    def check(self, quiet_s=0.5):
+        """Waits until the healthy messages are handled and the workers have been quiet for `quiet_s`, then checks the logs."""
+        expected, size, active_at = {b"%d" % number for number in healthy(self.messages)}, 0, time.monotonic()
+        while (silent_s := time.monotonic() - active_at) < SILENCE_S:
+            # The logs are parsed only while the workers are quiet, because that takes CPU time from them.
+            if size != (size := sum(log.stat().st_size for log in self.logs)):
+                active_at = time.monotonic()
+            elif silent_s > quiet_s and expected.issubset(self.read_logs().split()[::2]):
+                break
+            if any(worker.poll() not in (None, -signal.SIGKILL) for worker in self.workers):
+                sys.exit(f"{self.queue.title}: a worker failed")
+            time.sleep(0.25)
+        return check(self.messages, self.read_logs())
+
+    def latencies_ms(self, numbers, finished_us):
+        return sorted((finished_us[number] - self.messages[number].due_us) / 1000 for number in numbers if number in finished_us)
+
+
+def backlog(count, keys=KEYS, poison_percent=0):
+    """Returns messages with random keys. They are the same in every call."""
+    generator = random.Random(0)
+    return [Message(generator.randrange(keys), number % 100 < poison_percent) for number in range(count)]
+
+
+def drain(queue, messages, work_ms=0, partitions=PARTITIONS, **workers):
+    """Publishes, then starts the workers. Returns the healthy messages per second from the first call on, and the counts."""
+    with Trial(queue, work_ms, partitions) as trial:
+        trial.publish(messages)
+        trial.finish_publishing()
+        trial.start_workers(**workers)
+        # The longest backoff before the last attempt is two seconds.
+        finished_us, counts = trial.check(quiet_s=3 if any(message.is_poison for message in messages) else 0.5)
+    times = [finished_us[number] for number in healthy(messages) if number in finished_us]
+    return len(times) * 1e6 / (max(times) - min(finished_us.values())), counts
+
+
+def healthy_stream(queue, seconds):
+    """Returns the p99 and the median of the milliseconds from a publish to the end of its handler, and the counts."""
+    with Trial(queue, WORK_MS) as trial:
+        trial.start_stream()
+        measured = trial.stream(seconds)
+        trial.finish_publishing()
+        finished_us, counts = trial.check()
+    latencies = trial.latencies_ms(measured, finished_us)
+    return (latencies[len(latencies) * 99 // 100], latencies[len(latencies) // 2]), counts
+
+
+def killed_worker(queue, seconds):
+    """Kills the busier worker during a stream. Returns the longest wait of a message in seconds, and the counts."""
+    with Trial(queue, WORK_MS) as trial:
+        trial.start_stream()
+        before = trial.stream(seconds)
+        _, victim = max(zip(trial.logs, trial.workers), key=lambda pair: pair[0].stat().st_size)
+        victim.kill()
+        after = trial.stream(seconds)
+        trial.finish_publishing()
+        finished_us, counts = trial.check()
+    return trial.latencies_ms([*before, *after], finished_us)[-1] / 1000, counts
+
+
+def measure(queue, is_quick):
+    """Returns a list of (result, counts) for each situation."""
+    divisor, seconds = (20, 1) if is_quick else (1, 5)
+    queue.failure_timeout_s = 6 if is_quick else None
+    repeated = {
+        "backlog": lambda: drain(queue, backlog(BACKLOG_MESSAGES // divisor)),
+        "busy key": lambda: drain(queue, backlog(queue.busy_key_messages // divisor, keys=1)),
+        "poison": lambda: drain(queue, backlog(BACKLOG_MESSAGES // divisor, poison_percent=1)),
+        "stream": lambda: healthy_stream(queue, seconds),
+    }
+    results, started = collections.defaultdict(list), time.monotonic()
+
+    def record(name, trial):
+        results[name].append(trial)
+        progress(f"{queue.title}, {time.monotonic() - started:.0f} s, {name}: {trial[0]} {dict(+trial[1])}")
+
+    for rounds in itertools.count(1):
+        for name, situation in repeated.items():
+            record(name, situation())
+        if is_quick or (time.monotonic() - started) * (rounds + 1) / rounds > queue.rounds_s:
+            break
+    record("kill", killed_worker(queue, seconds))
+    return results
+
+
+def table(results):
+    """Formats the results by system. A cell has the best round, and the faults of the round that had the most."""
+    def faults(trials):
+        lost, duplicated = (max(counts[name] for _, counts in trials) for name in ("lost", "duplicated"))
+        reordered = max(counts["out_of_order"] / counts["published"] for _, counts in trials)
+        texts = [(lost, f"{lost:,} lost"), (duplicated, f"{duplicated:,} duplicated"), (reordered, f"{100 * reordered:.2g}% out of order")]
+        return "".join(f"; {text}" for count, text in texts if count)
+
+    def latency(trials):
+        p99, median = min(result for result, _ in trials)
+        return f"{median:.0f} and {p99:.0f}{faults(trials)}"
+
+    def poison(counts):
+        successors = f"{counts['held']:,} later messages wait" if counts["held"] else "its key continues"
+        return f"{counts['poison_attempts'] / counts['poison']:.2g} attempts; {successors}"
+
+    def rate(trials):
+        return f"{float(f'{max(result for result, _ in trials):.3g}'):,.0f}{faults(trials)}"
+
+    rows = {
+        "Healthy stream: median and p99 latency, ms": lambda of: latency(of["stream"]),
+        "Backlog: messages/s": lambda of: rate(of["backlog"]),
+        "One busy key: messages/s": lambda of: rate(of["busy key"]),
+        "1% poison: messages/s of the other keys": lambda of: rate(of["poison"]),
+        "What becomes of the poison": lambda of: poison(of["poison"][-1][1]),
+        "Killed worker: longest wait, s": lambda of: f"{of['kill'][0][0]:.1f}{faults(of['kill'])}",
+    }
+    lines = [["", *results], ["---"] * (len(results) + 1), *([label, *map(cell, results.values())] for label, cell in rows.items())]
+    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
