@@ -84,6 +84,8 @@ pub(crate) struct Fetcher {
     prefetch: usize,
     /// When [`Self::return_expired`] last gave back a message, unless one has been delivered since.
     returned_at_ms: Option<u64>,
+    /// Before this time, no lease expires and no message has waited for too long.
+    next_expiry_ms: u64,
 }
 
 impl Fetcher {
@@ -102,6 +104,7 @@ impl Fetcher {
             is_ordered: false,
             prefetch: 0,
             returned_at_ms: None,
+            next_expiry_ms: 0,
         }
     }
 
@@ -215,6 +218,10 @@ impl Fetcher {
 
     /// Gives back the messages that have waited for too long or cannot be delivered, and ends the expired leases.
     pub fn expire(&mut self, leases: &mut Leases, now_ms: u64) {
+        // A worker calls this after every few messages, and may hold thousands.
+        if !leases.take_stopped() && now_ms < self.next_expiry_ms {
+            return;
+        }
         self.buffered.retain(|buffered| {
             if now_ms < buffered.return_at_ms {
                 return true;
@@ -230,6 +237,11 @@ impl Fetcher {
         });
         leases.expire(now_ms);
         self.runs.end_stopped(leases, now_ms);
+        let buffered = self.buffered.iter().map(|buffered| buffered.return_at_ms);
+        let times = buffered
+            .chain(self.runs.return_times_ms())
+            .chain(leases.deadlines_ms());
+        self.next_expiry_ms = times.min().unwrap_or(u64::MAX);
     }
 
     pub fn stall_reason(&self) -> Option<&'static str> {
@@ -326,6 +338,7 @@ impl Fetcher {
         retry_at_ms: u64,
     ) -> Option<FetchFailure> {
         self.requested -= pending.messages_max;
+        self.next_expiry_ms = 0;
         let buffered_before = self.buffered.len();
         let response = response.unwrap_or_else(|| ShareFetchResponse {
             error_code: ErrorCode::NETWORK_EXCEPTION,

@@ -182,6 +182,8 @@ pub(crate) struct Leases {
     next_id: u64,
     lost: Vec<LostLease>,
     counts: ShareCounts,
+    /// Whether a lease has ended without an acknowledgment since [`Self::take_stopped`].
+    has_stopped: bool,
 }
 
 impl Leases {
@@ -192,6 +194,7 @@ impl Leases {
             next_id: seed >> 1,
             lost: Vec::new(),
             counts: ShareCounts::default(),
+            has_stopped: false,
         }
     }
 
@@ -278,6 +281,7 @@ impl Leases {
         if let Some(lease) = self.leases.get_mut(&id)
             && lease.settlement.is_none()
         {
+            self.has_stopped |= settlement.is_err();
             lease.settlement = Some(settlement);
             lease.deadline_ms = lease.deadline_ms.max(deadline_ms);
         }
@@ -285,6 +289,7 @@ impl Leases {
 
     /// Settles all unsettled leases as unprocessed.
     pub fn release_all(&mut self) {
+        self.has_stopped = true;
         for lease in self.leases.values_mut() {
             lease
                 .settlement
@@ -313,6 +318,7 @@ impl Leases {
         };
         lease.needs_extension |= lease.extend_at_ms() <= now_ms;
         if lease.deadline_ms <= now_ms + u64::from(lease.grant.lease_ms / 3) {
+            self.has_stopped = true;
             lease
                 .settlement
                 .get_or_insert_with(|| Err(Nack::unprocessed()));
@@ -344,6 +350,15 @@ impl Leases {
             .filter(|at_ms| *at_ms > now_ms)
             .min()
             .unwrap_or(u64::MAX)
+    }
+
+    /// Whether a lease has ended without an acknowledgment since the last call.
+    pub(super) fn take_stopped(&mut self) -> bool {
+        std::mem::take(&mut self.has_stopped)
+    }
+
+    pub(super) fn deadlines_ms(&self) -> impl Iterator<Item = u64> {
+        self.leases.values().map(|lease| lease.deadline_ms)
     }
 
     /// Reports the leases whose deadline has passed as lost.
@@ -506,6 +521,7 @@ impl Leases {
     }
 
     fn lose(&mut self, id: DeliveryId, reason: LossReason) {
+        self.has_stopped = true;
         let mut next = Some(id);
         while let Some(lease) = next.and_then(|id| self.leases.remove(&id)) {
             next = lease.successor;

@@ -74,6 +74,10 @@ impl Runs {
         })
     }
 
+    pub fn return_times_ms(&self) -> impl Iterator<Item = u64> {
+        self.runs.values().map(|run| run.return_at_ms)
+    }
+
     /// Ends the runs that have waited for too long, or whose current delivery was returned or lost.
     pub fn end_stopped(&mut self, leases: &mut Leases, now_ms: u64) {
         self.runs.retain(|id, run| {
