@@ -93,6 +93,10 @@ impl Window {
 
     /// The run that contains `offset`, and its first offset.
     pub fn find(&self, offset: u64) -> Option<(u64, &Run)> {
+        // An ordered message is a run of its own, and an exact lookup is cheaper than a range.
+        if let Some(Slot { run, .. }) = self.runs.get(&offset) {
+            return Some((offset, run));
+        }
         let (&first, Slot { run, .. }) = self.runs.range(..=offset).next_back()?;
         (offset < run.end(first)).then_some((first, run))
     }
@@ -235,16 +239,28 @@ impl Window {
     }
 
     pub fn put(&mut self, first: u64, run: Run) {
+        let old = self.take(first);
         let position = match run.phase {
-            Phase::Pending => self.runs.get(&first).and_then(|slot| slot.position),
+            Phase::Pending => old.as_ref().and_then(|slot| slot.position),
             _ => None,
         };
-        self.remove(first..run.end(first));
+        self.remove_rest(first..run.end(first), old);
         self.insert(first, run, position);
     }
 
     /// Removes offsets, and splits the runs at both ends.
     pub fn remove(&mut self, range: Range<u64>) {
+        let old = self.take(range.start);
+        self.remove_rest(range, old);
+    }
+
+    /// Continues a removal after the run that starts at `range.start`, if there was one, has been taken.
+    fn remove_rest(&mut self, range: Range<u64>, taken: Option<Slot>) {
+        match taken {
+            Some(slot) if slot.run.end(range.start) == range.end => return,
+            Some(slot) => self.insert(range.start, slot.run, slot.position),
+            None => {}
+        }
         while let Some(first) = self.overlap(&range)
             && let Some(Slot { run, position }) = self.take(first)
         {
@@ -260,13 +276,23 @@ impl Window {
     /// Adds a pending run to the ready queue, or removes it. Keys are served first in, first out,
     /// because offset order would let the backlog of one key starve the others.
     pub fn set_ready(&mut self, first: u64, is_ready: bool) {
-        if let Some(Slot { run, position }) = self.runs.get(&first)
-            && matches!(run.phase, Phase::Pending)
-            && position.is_some() != is_ready
-            && let Some(Slot { run, .. }) = self.take(first)
-        {
-            self.last_position += u64::from(run.key.is_ordered());
-            self.insert(first, run, is_ready.then_some(self.last_position));
+        let Some(Slot { run, position }) = self.runs.get_mut(&first) else {
+            return;
+        };
+        if !matches!(run.phase, Phase::Pending) || position.is_some() == is_ready {
+            return;
+        }
+        self.last_position += u64::from(run.key.is_ordered());
+        let counts = &mut self.counts;
+        if let Some(old) = position.take() {
+            self.ready.remove(&(old, first));
+            counts.ready -= u64::from(run.count);
+            counts.ready_bytes = counts.ready_bytes.wrapping_sub(run.bytes());
+        } else {
+            *position = Some(self.last_position);
+            self.ready.insert((self.last_position, first));
+            counts.ready += u64::from(run.count);
+            counts.ready_bytes = counts.ready_bytes.wrapping_add(run.bytes());
         }
     }
 
