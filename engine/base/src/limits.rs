@@ -139,8 +139,8 @@ pub const RESERVE_BYTES_MIN: u64 = 16 << 20;
 /// Maximum size of one space reservation, in bytes.
 pub const RESERVE_BYTES_MAX: u64 = 128 << 20;
 
-/// Minimum number of log bytes between two sparse index entries.
-pub const INDEX_INTERVAL_BYTES: u64 = 16 << 10;
+/// Minimum number of log bytes between two sparse index entries, except in an internal log.
+pub const INDEX_INTERVAL_BYTES: u32 = 16 << 10;
 
 /// Number of appended bytes after which a recovery checkpoint is due.
 pub const CHECKPOINT_INTERVAL_BYTES: u64 = 64 << 20;

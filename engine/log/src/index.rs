@@ -9,7 +9,6 @@ use alloc::vec::Vec;
 
 use bytes::{Buf, BufMut, Bytes};
 use corelog_base::ids::Offset;
-use corelog_base::limits::INDEX_INTERVAL_BYTES;
 
 use super::frame::{self, FRAME_HEADER_BYTES, Format};
 
@@ -63,13 +62,19 @@ impl SparseIndex {
         }
     }
 
-    /// Indexes a batch. Batches must be added in order.
+    /// Indexes a batch, with a new entry if the last one is `interval_bytes` away. Batches must be added in order.
     ///
     /// # Panics
     /// If the position or offset delta exceeds 32 bits. Segments roll before that.
-    pub fn add_batch(&mut self, offset: Offset, position: u64, max_timestamp_ms: i64) {
+    pub fn add_batch(
+        &mut self,
+        offset: Offset,
+        position: u64,
+        max_timestamp_ms: i64,
+        interval_bytes: u32,
+    ) {
         if let Some(last) = self.entries.last_mut()
-            && position - u64::from(last.position) < INDEX_INTERVAL_BYTES
+            && position - u64::from(last.position) < u64::from(interval_bytes)
         {
             last.max_timestamp_ms = last.max_timestamp_ms.max(max_timestamp_ms);
             return;
@@ -157,8 +162,8 @@ impl SparseIndex {
     }
 
     /// Maximum size of either index file for a segment of `segment_bytes`.
-    pub fn file_bytes_max(segment_bytes: u64) -> usize {
-        let entries = segment_bytes / INDEX_INTERVAL_BYTES + 1;
+    pub fn file_bytes_max(segment_bytes: u64, interval_bytes: u32) -> usize {
+        let entries = segment_bytes / u64::from(interval_bytes) + 1;
         FRAME_HEADER_BYTES + BODY_HEADER_BYTES + entries as usize * ENTRY_BYTES
     }
 

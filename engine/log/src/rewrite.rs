@@ -23,7 +23,9 @@ use alloc::vec::Vec;
 use bytes::BytesMut;
 use corelog_base::disk::{DiskRequest, LogFile};
 use corelog_base::ids::{LeaderEpoch, Offset, Position};
-use corelog_base::limits::{BATCH_BYTES_MAX, BLOCK_BYTES, COMPACTION_IO_BYTES};
+use corelog_base::limits::{
+    BATCH_BYTES_MAX, BLOCK_BYTES, COMPACTION_IO_BYTES, INDEX_INTERVAL_BYTES,
+};
 use corelog_base::mutations::{Rule, holds};
 use corelog_batch::compaction::{empty_batch, is_placeholder, placeholder};
 use corelog_batch::{BatchHeader, NO_LEADER_EPOCH, NO_TIMESTAMP};
@@ -348,7 +350,12 @@ impl Rewriter {
                 Some(Step::Install(seal)) => {
                     let index = core::mem::replace(&mut rewrite.index, SparseIndex::new(seal.base));
                     store.segments.replace(Segment::sealed(seal), seal.end);
-                    store.segments.install_index(seal.base, index, false);
+                    store.segments.install_index(
+                        seal.base,
+                        index,
+                        false,
+                        store.settings.cached_indexes_max,
+                    );
                     store.segments.swap = Swap::Pending;
                     reader.on_replaced(&offsets);
                     store.status.report(LogProgress::Rewritten(seal.end));
@@ -405,8 +412,12 @@ impl Rewrite {
             "batch has the wrong length"
         );
         let at = self.cursor;
-        self.index
-            .add_batch(at.offset, at.position, header.max_timestamp_ms);
+        self.index.add_batch(
+            at.offset,
+            at.position,
+            header.max_timestamp_ms,
+            INDEX_INTERVAL_BYTES,
+        );
         self.crc = crc32c::crc32c_append(self.crc, batch);
         self.buffer.extend_from_slice(batch);
         self.cursor.skip(header);

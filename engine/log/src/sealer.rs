@@ -77,7 +77,7 @@ impl Sealer {
     }
 
     /// Handles the completion of one request. Returns whether the segment is now sealed.
-    pub fn on_written(&mut self, segments: &mut SegmentSet) -> bool {
+    pub fn on_written(&mut self, segments: &mut SegmentSet, cached_indexes_max: u16) -> bool {
         let pending = self.pending.as_ref().expect("no close in progress");
         if !pending.remaining.is_empty() {
             return false;
@@ -86,7 +86,7 @@ impl Sealer {
         if let Some(segment) = segments.get_mut(pending.base) {
             segment.on_sealed();
         }
-        segments.evict_indexes();
+        segments.evict_indexes(cached_indexes_max);
         self.pending = None;
         true
     }

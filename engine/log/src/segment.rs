@@ -215,9 +215,14 @@ impl Segment {
         };
     }
 
-    pub fn index_batch(&mut self, at: Cursor, header: &BatchHeader) {
+    pub fn index_batch(&mut self, at: Cursor, header: &BatchHeader, interval_bytes: u32) {
         if let Some(index) = self.entries() {
-            index.add_batch(at.offset, at.position, header.max_timestamp_ms);
+            index.add_batch(
+                at.offset,
+                at.position,
+                header.max_timestamp_ms,
+                interval_bytes,
+            );
         }
     }
 

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use corelog_base::disk::LogFile;
 use corelog_base::ids::Offset;
 use corelog_base::invariants::{Checker, invariant, invariant_eq};
+use corelog_base::limits::INDEX_INTERVAL_BYTES;
 use corelog_batch::BatchHeader;
 
 use super::appender::{SegmentAppender, StagedBatch};
@@ -22,9 +23,6 @@ use super::index::{IndexRange, SparseIndex};
 use super::progress::LogPhase;
 use super::segment::Segment;
 use super::state::Checkpoint;
-
-/// Maximum number of cached indexes of closed segments, per log.
-const CLOSED_INDEXES_MAX: usize = 2;
 
 /// The progress of a rewrite from its commit point. Truncations and resets wait until it ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -217,10 +215,10 @@ impl SegmentSet {
     }
 
     /// Stages a batch in the active segment. Its offset and epoch must already be set in `bytes`.
-    pub fn append(&mut self, header: &BatchHeader, bytes: Bytes) {
+    pub fn append(&mut self, header: &BatchHeader, bytes: Bytes, index_interval_bytes: u32) {
         let active = self.appenders.back_mut().zip(self.segments.back_mut());
         let (appender, segment) = active.expect("append without an active segment");
-        segment.index_batch(appender.end(), header);
+        segment.index_batch(appender.end(), header, index_interval_bytes);
         appender.append(header, bytes, self.last_append_ms);
         segment.set_end(appender.end().position, self.last_append_ms);
     }
@@ -311,12 +309,18 @@ impl SegmentSet {
         self[base].find_range(offset, clock)
     }
 
-    /// Caches the index of the segment at `base`, which may evict another one.
-    pub fn install_index(&mut self, base: Offset, index: SparseIndex, from_file: bool) {
+    /// Caches the index of the segment at `base`, and evicts others beyond `count_max`.
+    pub fn install_index(
+        &mut self,
+        base: Offset,
+        index: SparseIndex,
+        from_file: bool,
+        count_max: u16,
+    ) {
         self.index_clock += 1;
         let clock = self.index_clock;
         self[base].install_index(index, from_file, clock);
-        self.evict_indexes();
+        self.evict_indexes(count_max);
     }
 
     /// Discards the index of the segment at `base`, whose file is wrong. A rebuild scans only the
@@ -337,20 +341,20 @@ impl SegmentSet {
             segment.start_index(appender.durable_end().position);
             for batch in appender.staged() {
                 let header = BatchHeader::parse(&batch.bytes).expect("staged batch is invalid");
-                segment.index_batch(batch.start, &header);
+                segment.index_batch(batch.start, &header, INDEX_INTERVAL_BYTES);
             }
         }
     }
 
-    /// Evicts the least recently used indexes of closed segments.
-    pub fn evict_indexes(&mut self) {
+    /// Evicts the least recently used indexes of closed segments, until `count_max` remain.
+    pub fn evict_indexes(&mut self, count_max: u16) {
         let first_open = self.segments.len() - self.appenders.len();
         let segments = self.segments.range_mut(..first_open);
         let mut cached: Vec<_> = segments
             .filter(|segment| segment.index().is_some() && !segment.is_closing())
             .collect();
         cached.sort_by_key(|segment| segment.index_last_used());
-        for segment in cached.into_iter().rev().skip(CLOSED_INDEXES_MAX) {
+        for segment in cached.into_iter().rev().skip(count_max.into()) {
             segment.evict_index();
         }
     }

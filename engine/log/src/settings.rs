@@ -1,8 +1,8 @@
 //! Per-log settings, derived from the topic and broker configuration.
 
 use corelog_base::limits::{
-    CHECKPOINT_INTERVAL_BYTES, EXTEND_BYTES_MAX, EXTEND_BYTES_MIN, RESERVE_BYTES_MAX,
-    RESERVE_BYTES_MIN, SEGMENT_BYTES_DEFAULT, WRITE_BYTES_MAX,
+    CHECKPOINT_INTERVAL_BYTES, EXTEND_BYTES_MAX, EXTEND_BYTES_MIN, INDEX_INTERVAL_BYTES,
+    RESERVE_BYTES_MAX, RESERVE_BYTES_MIN, SEGMENT_BYTES_DEFAULT, WRITE_BYTES_MAX,
 };
 
 /// The range of sizes in which a segment is preallocated.
@@ -31,6 +31,10 @@ pub struct LogSettings {
     pub retention_bytes: Option<u64>,
     /// Whether `cleanup.policy` includes `compact`.
     pub compacts: bool,
+    /// Minimum number of bytes between two index entries. Must be positive. A read at a random offset passes over up to this many bytes.
+    pub index_interval_bytes: u32,
+    /// Maximum number of closed segments whose index stays in memory. At least one.
+    pub cached_indexes_max: u16,
     /// A checkpoint is due after this many appended bytes.
     pub checkpoint_bytes: u64,
     /// Maximum number of concurrent durable writes per log. At least one.
@@ -58,6 +62,8 @@ impl Default for LogSettings {
             retention_ms: Some(7 * 24 * 3_600_000),
             retention_bytes: None,
             compacts: false,
+            index_interval_bytes: INDEX_INTERVAL_BYTES,
+            cached_indexes_max: 2,
             checkpoint_bytes: CHECKPOINT_INTERVAL_BYTES,
             writes_in_flight_max: 4,
             write_bytes_max: WRITE_BYTES_MAX,

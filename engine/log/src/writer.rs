@@ -136,7 +136,8 @@ impl Writer {
         }
         self.was_active = true;
         self.unmetered_bytes += bytes.len() as u64;
-        store.segments.append(header, bytes);
+        let interval_bytes = store.settings.index_interval_bytes;
+        store.segments.append(header, bytes, interval_bytes);
     }
 
     /// Rolls the active segment by age, and frees the buffers of an idle log.

@@ -144,6 +144,9 @@ pub struct Replica {
     idle_summary: Option<Box<idle::Summary>>,
 }
 
+/// These cover 1 GiB of a retry log, and take at most 4 MiB.
+const INTERNAL_CACHED_INDEXES_MAX: u16 = 128;
+
 /// Derives log settings from a topic's settings and the defaults in `base`.
 pub fn log_settings(settings: &TopicSettings, internal: bool, base: &LogSettings) -> LogSettings {
     let retention = if internal {
@@ -159,6 +162,12 @@ pub fn log_settings(settings: &TopicSettings, internal: bool, base: &LogSettings
     } else {
         settings.roll_and_jitter_ms()
     };
+    let mut base = *base;
+    if internal {
+        // Share groups read single messages and small chunks at random from the small segments of their retry logs.
+        base.index_interval_bytes = crate::limits::BLOCK_BYTES as u32;
+        base.cached_indexes_max = INTERNAL_CACHED_INDEXES_MAX;
+    }
     LogSettings {
         compacts: settings.is_compacted() && !internal,
         segment_bytes_max: settings.segment_bytes,
@@ -166,7 +175,7 @@ pub fn log_settings(settings: &TopicSettings, internal: bool, base: &LogSettings
         segment_jitter_ms,
         retention_ms: retention.ms,
         retention_bytes: retention.bytes,
-        ..*base
+        ..base
     }
 }
 

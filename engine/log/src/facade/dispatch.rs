@@ -131,7 +131,10 @@ impl Log {
                 store.state.on_written(durable_end, &mut store.status);
             }
             Task::Close => {
-                if self.sealer.on_written(&mut store.segments) {
+                if self
+                    .sealer
+                    .on_written(&mut store.segments, store.settings.cached_indexes_max)
+                {
                     self.checkpointer.on_segment_sealed();
                 }
             }

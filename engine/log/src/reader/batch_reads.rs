@@ -8,7 +8,7 @@ use core::ops::Range;
 
 use bytes::Bytes;
 use corelog_base::ids::Offset;
-use corelog_base::limits::{BLOCK_BYTES, FETCH_BYTES_MAX, INDEX_INTERVAL_BYTES};
+use corelog_base::limits::{BLOCK_BYTES, FETCH_BYTES_MAX};
 
 use crate::batch_check::{BatchCheck, check_batch, check_header, is_misplaced, next_offset};
 use crate::cursor::{Chunk, Cursor};
@@ -156,7 +156,7 @@ impl BatchReads {
                 Step::Reading(_) => None,
                 Step::Planned(plan) => Some(plan),
                 Step::AwaitingIndex if store.segments.swap.blocks(read.base) => None,
-                Step::AwaitingIndex => read.plan(&self.cursors, &mut store.segments),
+                Step::AwaitingIndex => read.plan(&self.cursors, store),
             };
             if let Some(plan @ ReadPlan { from, length, .. }) = plan {
                 let limit = store.segments.durable_end_of(read.base).position;
@@ -284,7 +284,8 @@ impl PendingRead {
     }
 
     /// Determines the file range to read. Returns `None` if the index must be loaded first.
-    fn plan(&self, cursors: &[Cursor], segments: &mut SegmentSet) -> Option<ReadPlan> {
+    fn plan(&self, cursors: &[Cursor], store: &mut Store) -> Option<ReadPlan> {
+        let segments = &mut store.segments;
         let base = self.base;
         let offset = self.request.offset;
         let bytes_max = self.request.bytes_max;
@@ -303,7 +304,7 @@ impl PendingRead {
         let skipped = if range.offset == offset {
             0
         } else {
-            from.clamp_length(INDEX_INTERVAL_BYTES as usize, range_end)
+            from.clamp_length(store.settings.index_interval_bytes as usize, range_end)
         };
         Some(ReadPlan {
             from,

@@ -74,6 +74,7 @@ impl IndexLoader {
         store: &mut Store,
         queue: &mut dyn DiskQueue,
     ) {
+        let interval_bytes = store.settings.index_interval_bytes;
         let io = &mut store.io;
         let segments = &store.segments;
         if io.is_running(Task::LoadIndex) {
@@ -93,7 +94,7 @@ impl IndexLoader {
         }
         if let Some(Job { base, step }) = &self.job {
             let task = Task::LoadIndex;
-            let length = SparseIndex::file_bytes_max(segments[*base].bytes());
+            let length = SparseIndex::file_bytes_max(segments[*base].bytes(), interval_bytes);
             match step {
                 Step::Offsets => io.read(queue, task, LogFile::OffsetIndex(*base), 0, length),
                 Step::Times { .. } => io.read(queue, task, LogFile::TimeIndex(*base), 0, length),
@@ -120,7 +121,12 @@ impl IndexLoader {
                 let covered = unindexed_bytes(base, segments);
                 match SparseIndex::decode(base, covered, &offsets, &times.bytes) {
                     Some(index) => {
-                        segments.install_index(base, index, true);
+                        segments.install_index(
+                            base,
+                            index,
+                            true,
+                            store.settings.cached_indexes_max,
+                        );
                         Ok(None)
                     }
                     None => Ok(Some(start_scan(base, segments))),
@@ -197,8 +203,13 @@ impl IndexScan {
                     _ => return Err(store.io.corrupt_batch(at, reason)),
                 },
             };
-            self.index
-                .add_batch(at.offset, at.position, header.max_timestamp_ms);
+            let interval_bytes = store.settings.index_interval_bytes;
+            self.index.add_batch(
+                at.offset,
+                at.position,
+                header.max_timestamp_ms,
+                interval_bytes,
+            );
             self.cursor.skip(&header);
         }
         if self.crc.is_none() {
@@ -207,7 +218,9 @@ impl IndexScan {
         } else if !is_open && self.limit == end.position {
             store.segments[base].trim(self.cursor.position, self.crc);
         }
-        store.segments.install_index(base, self.index, false);
+        store
+            .segments
+            .install_index(base, self.index, false, store.settings.cached_indexes_max);
         Ok(None)
     }
 }

@@ -68,6 +68,7 @@ impl TailScan {
         queue: &mut dyn DiskQueue,
     ) -> LogResult<Option<Cursor>> {
         let state = store.state.latest();
+        let interval_bytes = store.settings.index_interval_bytes;
         let segments = &mut store.segments;
         // The batches past the target of an interrupted truncation are stale.
         let limit = state.truncate_to.unwrap_or(Offset(u64::MAX));
@@ -78,7 +79,7 @@ impl TailScan {
                     // The append time of a scanned batch is unknown. An upper bound keeps retention from deleting it
                     // early.
                     segments.advance_append_time(now.wall.0);
-                    segments[self.cursor.base].index_batch(self.cursor, &header);
+                    segments[self.cursor.base].index_batch(self.cursor, &header, interval_bytes);
                     let batch = &chunk.at(self.cursor)[..bytes];
                     self.crc = self.crc.map(|crc| add_batch_crc(crc, batch, header.crc));
                     self.scanned_bytes += bytes as u64;

@@ -3,6 +3,7 @@
 use std::vec::Vec;
 
 use corelog_base::ids::{LeaderEpoch, Offset};
+use corelog_base::limits::INDEX_INTERVAL_BYTES;
 
 use super::harness::{LOG_ID, PARTITION};
 use super::rng::Rng;
@@ -76,8 +77,8 @@ fn bit_flips_and_truncation_are_detected() {
         max_timestamp_ms: -1,
     };
     let mut index = SparseIndex::new(Offset(100));
-    index.add_batch(Offset(100), 0, 5);
-    index.add_batch(Offset(120), 40_000, 6);
+    index.add_batch(Offset(100), 0, 5, INDEX_INTERVAL_BYTES);
+    index.add_batch(Offset(120), 40_000, 6, INDEX_INTERVAL_BYTES);
     let (offsets, times) = index.encode(50_000);
     let producers = encode_producers(Offset(6), b"snapshot");
     assert_eq!(Seal::decode(&seal.encode()), Some(seal));
@@ -99,8 +100,8 @@ fn bit_flips_and_truncation_are_detected() {
         }),
         (&times, |file, _| {
             let mut index = SparseIndex::new(Offset(100));
-            index.add_batch(Offset(100), 0, 5);
-            index.add_batch(Offset(120), 40_000, 6);
+            index.add_batch(Offset(100), 0, 5, INDEX_INTERVAL_BYTES);
+            index.add_batch(Offset(120), 40_000, 6, INDEX_INTERVAL_BYTES);
             SparseIndex::decode(Offset(100), 1, &index.encode(50_000).0, file).is_some()
         }),
         (&producers, |file, _| {

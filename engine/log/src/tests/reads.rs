@@ -5,6 +5,7 @@ use std::vec::Vec;
 use bytes::Bytes;
 use corelog_base::disk::LogFile;
 use corelog_base::ids::Offset;
+use corelog_base::limits::INDEX_INTERVAL_BYTES;
 use corelog_batch::Codec;
 
 use super::harness::{Harness, batch, batch_of, settings};
@@ -134,9 +135,14 @@ fn reads_tolerate_invalid_indexes() {
         |harness, base| {
             // A valid checksum over incorrect entries.
             let mut index = SparseIndex::new(base);
-            index.add_batch(base, 0, 0);
+            index.add_batch(base, 0, 0, INDEX_INTERVAL_BYTES);
             for entry in 1..6 {
-                index.add_batch(base.plus(entry * 7), entry * 17_001, 0);
+                index.add_batch(
+                    base.plus(entry * 7),
+                    entry * 17_001,
+                    0,
+                    INDEX_INTERVAL_BYTES,
+                );
             }
             let (offsets, times) = index.encode(1 << 30);
             harness.disk.file_mut(LogFile::OffsetIndex(base)).bytes = offsets.to_vec();
@@ -188,7 +194,7 @@ fn bounded_read_ignores_the_size_of_skipped_batches() {
     harness.stop(b"");
     // The index is only a hint, so it may lack an entry after the large batch.
     let mut index = SparseIndex::new(Offset(0));
-    index.add_batch(Offset(0), 0, 1_000);
+    index.add_batch(Offset(0), 0, 1_000, INDEX_INTERVAL_BYTES);
     let (offsets, times) = index.encode(1 << 30);
     harness.disk.file_mut(LogFile::OffsetIndex(Offset(0))).bytes = offsets.to_vec();
     harness.disk.file_mut(LogFile::TimeIndex(Offset(0))).bytes = times.to_vec();

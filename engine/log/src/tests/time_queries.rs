@@ -5,7 +5,7 @@ use std::vec::Vec;
 use bytes::Bytes;
 use corelog_base::disk::{DiskRequest, LogFile};
 use corelog_base::ids::Offset;
-use corelog_base::limits::{LOOKUP_STEP_BYTES, SCAN_READ_BYTES};
+use corelog_base::limits::{INDEX_INTERVAL_BYTES, LOOKUP_STEP_BYTES, SCAN_READ_BYTES};
 use corelog_batch::{BatchBuilder, BatchOptions, Codec};
 
 use super::harness::{Harness, batch_of, settings};
@@ -188,7 +188,7 @@ fn large_index_range_is_read_in_bounded_chunks() {
         .bytes
         .len() as u64;
     let mut index = SparseIndex::new(Offset(0));
-    index.add_batch(Offset(0), 0, 1_000);
+    index.add_batch(Offset(0), 0, 1_000, INDEX_INTERVAL_BYTES);
     let (offsets, times) = index.encode(bytes);
     harness.disk.file_mut(LogFile::OffsetIndex(Offset(0))).bytes = offsets.to_vec();
     harness.disk.file_mut(LogFile::TimeIndex(Offset(0))).bytes = times.to_vec();
@@ -219,8 +219,8 @@ fn batches_appended_during_index_rebuild_are_found() {
     harness.stop(b"");
     // A valid checksum over an entry that points into a batch.
     let mut index = SparseIndex::new(base);
-    index.add_batch(base, 0, 10);
-    index.add_batch(Offset(50), 500_001, 10);
+    index.add_batch(base, 0, 10, INDEX_INTERVAL_BYTES);
+    index.add_batch(Offset(50), 500_001, 10, INDEX_INTERVAL_BYTES);
     let (offsets, times) = index.encode(1 << 30);
     harness.disk.file_mut(LogFile::OffsetIndex(base)).bytes = offsets.to_vec();
     harness.disk.file_mut(LogFile::TimeIndex(base)).bytes = times.to_vec();
