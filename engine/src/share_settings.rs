@@ -8,9 +8,11 @@ pub struct ShareSettings {
     /// Maximum number of source messages that are ready, leased or queued behind their key. This and
     /// the following limits apply to each partition, and must be positive.
     pub window_messages_max: usize,
-    /// Maximum size of a chunk of a lane that has several messages, in bytes. Must be less than 4 MiB.
+    /// Maximum size of a chunk of a lane that has several messages of an uncompressed source, in bytes. Must be less than 4 MiB.
     pub chunk_bytes: usize,
-    /// This many different messages must fail, with hardly any success, before the partition backs off.
+    /// Lanes do not grow beyond this many bytes while no worker fetches, no message is delayed, and all dead letters have expired.
+    pub abandoned_lane_bytes_max: u64,
+    /// This many different messages must fail, in one partition or in several, with hardly any success, before they back off.
     pub outage_failures: usize,
     /// The number of messages to keep ready, unless leases are larger.
     pub ready_messages: usize,
@@ -62,6 +64,7 @@ impl Default for ShareSettings {
             memory_bytes: 256 << 20,
             window_messages_max: 1 << 17,
             chunk_bytes: 64 << 10,
+            abandoned_lane_bytes_max: 1 << 30,
             outage_failures: 20,
             ready_messages: 256,
             parked_max: 1 << 22,

@@ -112,6 +112,17 @@ impl Outbox {
     /// The token of the outbox's calls.
     pub const TOKEN: CallToken = CallToken(u64::MAX);
 
+    /// Whether the dead-letter topic may still have a dead letter that was published at this time.
+    pub fn may_retain(published_at_ms: u64, cx: &ShareContext) -> bool {
+        let age_ms = cx.now.wall.0.saturating_sub(published_at_ms);
+        configured_topic(cx).is_some_and(|topic| {
+            // Retention deletes whole segments.
+            let age_ms = age_ms.saturating_sub(topic.settings.segment_ms);
+            let limit = topic.settings.retention().ms;
+            limit.is_none_or(|limit_ms| age_ms <= limit_ms)
+        })
+    }
+
     /// Creates the outbox of an empty retry log.
     pub fn new(log: PartitionId) -> Self {
         Self {

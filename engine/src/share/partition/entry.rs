@@ -150,6 +150,9 @@ pub(super) struct Progress {
     /// The lost messages for which the partition waits.
     #[n(10)]
     pub gap: Option<Gap>,
+    /// When a dead letter was last published, in milliseconds since the Unix epoch.
+    #[n(11)]
+    pub dead_letter_at_ms: Option<u64>,
 }
 
 /// Lost messages of an ordered partition, whose keys are unknown.

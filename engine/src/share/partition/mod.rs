@@ -86,9 +86,6 @@ const DRAINING_MS: u64 = 10_000;
 /// During an outage, this many times as many messages are kept ready, so that probes reach past a run of bad ones.
 const OUTAGE_READ_AHEAD_FACTOR: u64 = 16;
 
-/// While no worker fetches, nothing more is read once the lanes have this size.
-const UNATTENDED_LANE_BYTES_MAX: u64 = 1 << 30;
-
 /// With fewer ready keys, the partition also looks for other keys while its workers are busy.
 const FEW_KEYS: u64 = 32;
 
@@ -572,6 +569,7 @@ impl SharePartition {
                     .last();
                 if let Some((sequence, _)) = last {
                     state.write(Entry::Published(sequence));
+                    state.progress.dead_letter_at_ms = Some(cx.now.wall.0);
                 }
                 state.write(Entry::Outbox(entry));
                 state.end_transition(cx);
@@ -822,7 +820,9 @@ impl SharePartition {
         let is_undecided = counts.messages < cx.settings.ready_messages as u64
             || (counts.ready == 0 && state.has_stopped_messages);
         // A group that nobody uses any more would otherwise keep a copy of the whole topic.
-        let has_room = state.lane_bytes() < UNATTENDED_LANE_BYTES_MAX;
+        let has_room = state.lane_bytes() < cx.settings.abandoned_lane_bytes_max
+            || state.parked.next_due_after(cx.now.wall.0).is_some()
+            || self.has_dead_letters(cx);
         is_undecided
             && has_room
             && self.watch.has_records_from(state.progress.frontier)
@@ -830,6 +830,13 @@ impl SharePartition {
             && !self.is_suspended(cx)
             && !state.is_full(cx)
             && admission::window_capacity(state, cx) > 0
+    }
+
+    /// Whether a dead letter of this partition may still be within its retention.
+    fn has_dead_letters(&self, cx: &ShareContext) -> bool {
+        let published_at_ms = self.state.progress.dead_letter_at_ms;
+        self.state.dead_letters.len() > 0
+            || published_at_ms.is_some_and(|at_ms| Outbox::may_retain(at_ms, cx))
     }
 
     fn needs_messages(&self, cx: &ShareContext) -> bool {

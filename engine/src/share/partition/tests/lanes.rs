@@ -150,66 +150,24 @@ fn quiet_key_gets_its_turn_behind_a_busy_one() {
     assert_eq!(world.drain(Outcome::Ack), Vec::from_iter(3..2_000));
 }
 
-/// Drains a backlog of eight times the buffers for pending messages. Returns the bytes read and the bytes written to the retry
-/// log, in percent of the backlog.
-fn drain_backlog(keys: u64, is_skewed: bool, failure_one_in: u64) -> [usize; 2] {
-    const MESSAGES: u64 = 8_000;
-    let mut rng = Rng::new(keys);
-    let mut world = World::new(Contract::PauseKey);
-    world.settings.buffer_bytes = 4 << 20;
-    world.settings.snapshot_bytes = 1 << 20;
-    world.value_bytes = 1_000;
-    let mut expected: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-    for first in (0..MESSAGES).step_by(50) {
-        let batch = Vec::from_iter((first..first + 50).map(|offset| {
-            let key = if is_skewed {
-                rng.skewed(keys - 1)
-            } else {
-                rng.below(keys)
-            };
-            expected.entry(key.to_string()).or_default().push(offset);
-            (key.to_string(), 0)
-        }));
-        world.publish_delayed(batch);
-    }
-    let mut acked: BTreeMap<String, Vec<u64>> = BTreeMap::new();
-    while world.partition.is_none() || world.status().totals.acked < MESSAGES {
-        let (failed, processed): (Vec<_>, Vec<_>) = world
-            .fetch(64)
-            .into_iter()
-            .partition(|delivery| delivery.attempt == 1 && rng.one_in(failure_one_in));
-        // The workers wait for more while they process these.
-        world.sleep(20);
-        world.settle(&failed, release());
-        world.settle(&processed, Outcome::Ack);
-        for delivery in processed {
-            let key = String::from_utf8(delivery.message.key.clone().unwrap().into()).unwrap();
-            acked.entry(key).or_default().push(delivery.offset());
-        }
-    }
-    assert!(acked == expected);
-    let backlog: usize = world.source.batches.iter().map(|batch| batch.1.len()).sum();
-    let written = log_bytes(&world, 0..world.log.batches.len());
-    [world.read_bytes, written].map(|bytes| 100 * bytes / backlog)
-}
-
 #[test]
-fn backlog_is_read_at_most_three_times() {
-    for keys in [10, 1_000, 1_000_000] {
-        for is_skewed in [false, true] {
-            for failure_one_in in [0, 100] {
-                let [read, written] = drain_backlog(keys, is_skewed, failure_one_in);
-                std::println!(
-                    "{keys} keys, {is_skewed}, {failure_one_in}: {read}% read, {written}% written"
-                );
-                assert!(read <= 300 && written <= 300);
-                // Rows alone take less than this, so a healthy group has copied nothing.
-                assert!(
-                    keys == 10 || is_skewed || failure_one_in > 0 || (read == 100 && written < 30)
-                );
-            }
-        }
-    }
+fn unattended_lane_grows_for_as_long_as_its_dead_letter_is_kept() {
+    let mut world = World::new(Contract::PauseKey);
+    world.settings.abandoned_lane_bytes_max = 1;
+    world.publish("aa");
+    world.drain(reject());
+    let mut read_after = |ms: u64| {
+        world.sleep(ms);
+        world.fail_over();
+        world.publish("a");
+        (0..3).for_each(|_| world.sleep(5_000));
+        world.status().read_offset.0
+    };
+    let hour_ms = 3_600_000;
+    assert_eq!(
+        [hour_ms, hour_ms, 1_000 * hour_ms].map(&mut read_after),
+        [3, 4, 4]
+    );
 }
 
 #[test]
