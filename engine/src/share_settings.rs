@@ -24,7 +24,7 @@ pub struct ShareSettings {
     pub redriven_ready_max: usize,
     /// The number of settled ranges for which a repeated settlement is reported as a duplicate.
     pub recent_settlements_max: usize,
-    /// The number of offsets for which dead letters of a consumer group are deduplicated.
+    /// The number of offsets for which dead letters of a consumer group are deduplicated, and of pending cancellations.
     pub reported_offsets_max: usize,
     /// The number of unfinished keys that the sources of an added partition hand over at once. With more, the partition
     /// asks for this many of its own keys at a time.

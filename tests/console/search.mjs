@@ -80,4 +80,10 @@ await run(async ({ page, api, open, follow, see, seeAll, click, fill, card, dial
   await follow("Trace this message");
   await see(/^dead-lettered$/, timeline(0, "ledger"));
   await seeAll(".card h2", ["Trace", "Partition 0, offset 0"]);
+
+  await publish([{ message_key: "carol", payload: "reminder", delay_ms: 3_600_000 }]);
+  await open("topic", { topic: "orders", tab: "trace", key: "carol" });
+  await click("Cancel message…");
+  await click("Cancel message", dialog);
+  await see(/^canceled$/);
 });

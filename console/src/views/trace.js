@@ -2,8 +2,9 @@
 
 import { useState } from "../../vendor/hooks.js";
 import { path, post } from "../api.js";
-import { Badge, Card, Empty, Name, Warnings, html, usePages } from "../components.js";
+import { Badge, Card, Confirmation, Empty, Name, Warnings, html, usePages } from "../components.js";
 import * as format from "../format.js";
+import { usePermissions } from "../permissions.js";
 import { link } from "../state.js";
 import { FilterForm, toFilter } from "./filter.js";
 import { Key, transactionBadge } from "./message.js";
@@ -49,6 +50,25 @@ const Remedy = ({ description, command }) => html`
   <pre class="command" tabindex="0">${format.visible(command)}</pre>
 `;
 
+/** Cancels a delayed message for one group. */
+function Cancellation({ topic, message, group }) {
+  const [step, setStep] = useState("offered");
+  const mayCancel = usePermissions({ group }).data?.("group", "read");
+  const body = { topic, partition: message.partition, offset: message.offset };
+  const cancel = () => post(path`v1/groups/${group}/keys:skip`, body).then(() => setStep("canceled"));
+  const close = () => setStep((step) => (step === "confirming" ? "offered" : step));
+  if (step === "canceled") return html` <${Badge}>canceled<//>`;
+  return html`
+    ${mayCancel && html` <button onClick=${() => setStep("confirming")}>Cancel message…</button>`}
+    ${
+      step === "confirming" &&
+      html`<${Confirmation} title="Cancel the delayed message?" verb="Cancel message" perform=${cancel} onClose=${close}>
+        <p>The group <${Name} value=${group} /> never receives it. Other groups are not affected.</p>
+      <//>`
+    }
+  `;
+}
+
 function Timeline({ topic, message, delivery }) {
   const { group, share, state, detail, until_ms, blocked_by, events, remedies } = delivery;
   const tab = ["blocked", "dead_lettered", "retrying"].includes(state) ? "dead-letters" : "lag";
@@ -64,6 +84,7 @@ function Timeline({ topic, message, delivery }) {
         <${Step} time="now" tone=${STATE_TONES[state]}>
           <${Badge} tone=${STATE_TONES[state]}>${state.replace("_", "-")}<//> <${Name} value=${detail} length=${1000} />
           ${blocked_by && html` <a href=${messageLink(topic, blocked_by)}>Show the blocking message</a>`}
+          ${share && state === "delayed" && html`<${Cancellation} topic=${topic} message=${message} group=${group} />`}
           ${remedies.map((remedy) => html`<${Remedy} ...${remedy} />`)}
         <//>
         ${until_ms != null && html`<${Step} time=${timeOf(until_ms)} tone="future">${DEADLINES[state] ?? "Waits until then"}<//>`}

@@ -150,6 +150,8 @@ pub enum Rule {
     LiveCopyRetained,
     /// DeleteRecords removes undelivered messages from a share group. If broken, its buffers and lanes still deliver them.
     PurgeApplied,
+    /// A canceled message is dropped when the group reaches it. If broken, it is delivered unless it was parked.
+    CancellationApplied,
     /// A run of one key is settled in order. If broken, a message can be acknowledged before its predecessor fails.
     RunSettledInOrder,
     /// A settlement may use reserved disk space. If broken, it is rejected like a publish.
@@ -292,7 +294,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 126] = [
+    pub const ALL: [Self; 127] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -350,6 +352,7 @@ impl Rule {
         Self::LanePinsPayload,
         Self::LiveCopyRetained,
         Self::PurgeApplied,
+        Self::CancellationApplied,
         Self::RunSettledInOrder,
         Self::SettlementUsesReserve,
         Self::LagIncludesParked,

@@ -179,6 +179,15 @@ requests! {
         needs_writable_log: true,
     }
 
+    /// Gives up a delayed message of the source, wherever the group is. The caller has read its key and its delivery time.
+    #[n(27)]
+    Cancel(#[n(0)] offset: Offset, #[n(1)] key: Option<ByteVec>, #[n(2)] due_ms: u64) -> Offset {
+        access: Access::Consume,
+        // A repetition would report that nothing was canceled.
+        retry: RetrySafety::Never,
+        needs_writable_log: true,
+    }
+
     /// Returns the state of each message.
     #[n(40)]
     Inspect(#[n(0)] messages: Vec<InspectedMessage>) -> Vec<Inspection> {

@@ -63,6 +63,8 @@ pub const LANES: &str = "the messages behind a failed one are delivered";
 pub const GAPS: &str = "a key does not resume by itself after a lost message";
 /// Neither from a buffer nor from a lane.
 pub const PURGES: &str = "a purged message is not delivered for the first time";
+/// Unless a reset or a redrive brings it back.
+pub const SKIPS: &str = "a skipped or canceled message is not delivered";
 /// Compaction keeps it for the group.
 pub const TOMBSTONES: &str = "a worker that received a value also receives its tombstone";
 /// On every attempt.

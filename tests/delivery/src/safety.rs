@@ -7,7 +7,7 @@ use super::inference::ROUNDING_US;
 use super::{
     ADMISSION, ATTEMPTS, Action, BYSTANDERS, Cause, DEAD_LETTERS, DURABILITY, DeadLetter, Delivery,
     History, IDENTITY, KEY_ORDER, LEASES, MEMORY, Order, PURGES, RECEIPTS, REDRIVES, Received,
-    Reply, VERSIONS,
+    Reply, SKIPS, VERSIONS,
 };
 use crate::violation::{CheckResult, Violation, ensure};
 
@@ -145,6 +145,11 @@ impl History {
         let mut purges = self.purges.iter();
         let is_purged = purges.any(|(at_us, end)| *at_us < delivery.span.start_us && offset < *end);
         ensure(message.attempt > 1 || !is_purged, PURGES, details)?;
+        let mut skips = self.skips.values();
+        let is_skipped = skips
+            .any(|skip| skip.offset == Some(offset) && skip.span.end_us < delivery.span.start_us);
+        let is_revived = message.redrives > 0 || !self.resets.is_empty();
+        ensure(!is_skipped || is_revived, SKIPS, details)?;
         // An expiry does not count toward the limit if the worker may have held other messages.
         let nacked = self.deliveries_of(offset).filter(|earlier| {
             earlier.message.redrives == message.redrives

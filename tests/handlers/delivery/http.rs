@@ -257,13 +257,24 @@ fn delayed_message_is_canceled_by_its_offset(fixture: &Fixture) {
         queue.expect_nothing();
         let cancel = |offset: u64| json!({ "topic": topic, "partition": 0, "offset": offset });
         assert_eq!(queue.error("keys:skip", cancel(2)), "not_paused");
-        for offset in [1, 0] {
-            wait::for_state(
-                || fixture.request("POST", &queue.path("keys:skip"), &cancel(offset)),
-                |(status, _)| *status == 200,
+        // A paused group does not read the third message.
+        let pause = |is_paused: bool| {
+            let settings = json!({ "settings": { "corelog.paused": is_paused.to_string() } });
+            assert_eq!(
+                fixture
+                    .request("PATCH", &queue.path("settings"), &settings)
+                    .0,
+                200
             );
+        };
+        pause(true);
+        fixture.publish_json(&topic, json!([delayed]));
+        for offset in [2, 1, 0] {
+            let (status, body) = fixture.request("POST", &queue.path("keys:skip"), &cancel(offset));
+            assert_eq!(status, 200, "{body}");
             assert_eq!(queue.error("keys:skip", cancel(offset)), "not_paused");
         }
+        pause(false);
         fixture.publish(&topic, &[("a", "next")]);
         fixture.ack(&topic, &queue.expect(&["next"]));
         assert_eq!(queue.describe()["lag_records"], 0);

@@ -145,6 +145,7 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::LanePinsPayload => (objects::DELIVERED_REFERENCES, Payloads),
         Rule::LiveCopyRetained => (delivery::COMPLETION, Delivery),
         Rule::PurgeApplied => (delivery::PURGES, Scripted("deletion-behind-retry")),
+        Rule::CancellationApplied => (delivery::SKIPS, Scripted("delays-of-one-key")),
         Rule::RunSettledInOrder => (delivery::KEY_ORDER, Scripted("run-settled-out-of-order")),
         Rule::SettlementUsesReserve => (delivery::ADMISSION, Delivery),
         Rule::LagIncludesParked => (delivery::LAG, Delivery),

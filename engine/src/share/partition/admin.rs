@@ -225,6 +225,50 @@ pub(super) fn skip(
     Ok(Offset(offset))
 }
 
+/// Gives up the delayed message at `offset`. If it has no row, it is dropped when it is read or its chunk is opened.
+///
+/// # Errors
+/// [`Rejection::NotPaused`] if it is due or finished, and [`Rejection::Overloaded`] if too many cancellations are pending.
+pub(super) fn cancel(
+    Offset(offset): Offset,
+    key: Option<&[u8]>,
+    due_ms: u64,
+    state: &mut State,
+    cx: &ShareContext,
+) -> Result<Offset, Rejection> {
+    let is_delayed = cx.subscription.kind == SubscriptionKind::Share && due_ms > cx.now.wall.0;
+    // A message in the window was due before the clock stepped back.
+    if !is_delayed || state.window.find(offset).is_some() || i64::try_from(offset).is_err() {
+        return Err(Rejection::NotPaused);
+    }
+    if let Some(parked) = state.parked.get(offset) {
+        if parked.reason != Reason::Delayed {
+            return Err(Rejection::NotPaused);
+        }
+        give_up(offset, state);
+        return Ok(Offset(offset));
+    }
+    let is_in_lane = state
+        .lanes
+        .chunks_of(key_hash(key, cx))
+        .any(|(first, chunk)| (first..=chunk.last).contains(&offset));
+    if (offset < state.progress.frontier && !is_in_lane) || state.finished.contains(&offset) {
+        return Err(Rejection::NotPaused);
+    }
+    // Retention or compaction may have removed canceled messages before the group reached them.
+    let start = status(state).start_offset.0;
+    while let Some(&passed) = state.finished.first().filter(|first| **first < start) {
+        state.write(Entry::Finished(passed, false));
+    }
+    if state.finished.len() >= cx.settings.reported_offsets_max {
+        return Err(Rejection::Overloaded);
+    }
+    state.progress.totals.count_skipped(1);
+    state.progress.totals.record_skip(offset + 1);
+    state.write(Entry::Finished(offset, true));
+    Ok(Offset(offset))
+}
+
 /// Skips the messages at `offsets` on which a key or the partition is paused, and returns their offsets.
 pub(super) fn skip_paused(
     mut offsets: Vec<Offset>,
@@ -257,13 +301,19 @@ fn give_up(offset: u64, state: &mut State) {
 
 /// Counts the unfinished messages below `offset` as skipped. The offsets within a chunk are unknown,
 /// so the count is interpolated for a chunk that spans `offset`.
-pub(super) fn reset(Offset(offset): Offset, state: &mut State) {
+pub(super) fn reset(Offset(offset): Offset, state: &mut State, cx: &ShareContext) {
     let totals = &mut state.progress.totals;
     totals.count_skipped(state.lanes.messages_below(offset));
     totals.count_skipped(state.window.messages_below(offset));
     totals.count_skipped(state.parked.messages_below(offset));
     totals.count_skipped(offset.saturating_sub(state.progress.frontier));
     totals.skip_end = Offset::ZERO;
+    // Like any skipped message, a canceled one is delivered after a reset.
+    while cx.subscription.kind == SubscriptionKind::Share
+        && let Some(&canceled) = state.finished.first()
+    {
+        state.write(Entry::Finished(canceled, false));
+    }
     state.progress.frontier = offset;
     state.progress.gap = None;
     state.progress.purged_below = state.progress.purged_below.min(offset);

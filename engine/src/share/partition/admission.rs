@@ -117,6 +117,9 @@ impl Step<'_> {
             if capacity == 0 {
                 return offset;
             }
+            if batch.has_delays && self.state.take_canceled(offset) {
+                continue;
+            }
             let mut run = pending_run(key_hash(record.key, cx), &record, batch);
             if is_uniform {
                 run.count = capacity.min(batch.end() - offset) as u32;

@@ -86,9 +86,9 @@ pub(super) enum Entry {
     /// The number of dead letters in one second since the Unix epoch.
     #[n(11)]
     DeadLetterRate(#[n(0)] u64, #[n(1)] u32),
-    /// Adds or removes an offset that a consumer group has dead-lettered.
+    /// Adds or removes an offset that a consumer group has dead-lettered, or that of a canceled message.
     #[n(12)]
-    Reported(#[n(0)] u64, #[n(1)] bool),
+    Finished(#[n(0)] u64, #[n(1)] bool),
     #[n(13)]
     Outbox(#[n(0)] OutboxEntry),
     #[n(14)]
@@ -477,7 +477,7 @@ impl Entry {
             | Self::Paused(_, number, _)
             | Self::DeadLetter(number, _)
             | Self::DeadLetterRate(number, _)
-            | Self::Reported(number, _) => in_range(&[*number]),
+            | Self::Finished(number, _) => in_range(&[*number]),
             _ => true,
         }
     }

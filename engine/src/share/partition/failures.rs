@@ -278,12 +278,12 @@ pub(super) fn report(
     cx: &ShareContext,
 ) -> Result<Settled, Rejection> {
     let offset = failure.offset.0;
-    if state.reported.contains(&offset) {
+    if state.finished.contains(&offset) {
         return Ok(Settled::Duplicate);
     }
-    let is_at_limit = state.reported.len() >= cx.settings.reported_offsets_max;
+    let is_at_limit = state.finished.len() >= cx.settings.reported_offsets_max;
     let evicted = if is_at_limit {
-        state.reported.first().copied()
+        state.finished.first().copied()
     } else {
         None
     };
@@ -299,7 +299,7 @@ pub(super) fn report(
         return Err(Rejection::Overloaded);
     }
     let evicted = if is_rewound {
-        evicted.max(state.reported.last().copied())
+        evicted.max(state.finished.last().copied())
     } else {
         evicted
     };
@@ -313,9 +313,9 @@ pub(super) fn report(
         .history
         .record_failure(1, now_ms, now_ms, ErrorClass::Permanent, &failure.error);
     if let Some(evicted) = evicted {
-        state.write(Entry::Reported(evicted, false));
+        state.write(Entry::Finished(evicted, false));
     }
-    state.write(Entry::Reported(offset, true));
+    state.write(Entry::Finished(offset, true));
     dead_letter(message, state, cx);
     Ok(Settled::Applied)
 }

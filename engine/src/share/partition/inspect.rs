@@ -17,7 +17,7 @@ use super::state::State;
 use crate::ids::Offset;
 use crate::share::{
     Blocker, Contract, FailedAttempt, FindCopies, FoundCopies, INSPECTED_MAX, InspectedMessage,
-    Inspection, Message, ShareContext, SourcePosition, Stage,
+    Inspection, Message, ShareContext, SourcePosition, Stage, SubscriptionKind,
 };
 
 /// [`find_copies`] examines at most this many parked messages.
@@ -52,6 +52,7 @@ impl SharePartition {
             settlements.extend(settled.map(|offset| (*offset, range.kind)));
         }
         let totals = &state.progress.totals;
+        let is_share_group = cx.subscription.kind == SubscriptionKind::Share;
         let inspect = |message: &InspectedMessage| {
             let offset = message.offset.0;
             let key = order_of(|| message.key, cx);
@@ -66,6 +67,8 @@ impl SharePartition {
                 Stage::InOutbox
             } else if settlements.get(&offset) == Some(&SettlementKind::Ack) {
                 Stage::Acknowledged
+            } else if state.finished.contains(&offset) && is_share_group {
+                Stage::Passed
             } else if offset >= state.progress.frontier {
                 Stage::Undelivered
             } else if state.expired.overlaps(&own) {

@@ -474,11 +474,15 @@ impl SharePartition {
                 state,
                 cx,
             )?),
+            ShareAction::Cancel(offset, key, due_ms) => {
+                let key = key.as_ref().map(|key| key.as_slice());
+                ShareResponse::Cancel(admin::cancel(offset, key, due_ms, state, cx)?)
+            }
             ShareAction::ResetShare(offset) => {
                 if i64::try_from(offset.0).is_err() {
                     return Err(Rejection::OffsetOutOfRange(None));
                 }
-                admin::reset(offset, state);
+                admin::reset(offset, state, cx);
                 if cx.image.slot_map(self.source.topic).is_some() {
                     // The sources may be reset after this partition, so only the next fetch checks them.
                     if state.parked.len() > 0 {

@@ -122,6 +122,9 @@ fn open(
         budget.spend_row(0);
         rest.count -= 1;
         rest.bytes = rest.bytes.saturating_sub(copy.bytes as u32);
+        if state.take_canceled(message.offset.0) {
+            continue;
+        }
         // A purge removes only the chunks that it covers entirely.
         if message.offset.0 < state.progress.purged_below {
             state.count_expired(1);

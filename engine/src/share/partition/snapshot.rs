@@ -38,7 +38,7 @@ enum Table {
     HeldKeys,
     Settlements,
     DeadLetters,
-    Reported,
+    Finished,
 }
 
 impl Snapshot {
@@ -66,7 +66,7 @@ impl Snapshot {
                 Table::HeldKeys,
                 Table::Settlements,
                 Table::DeadLetters,
-                Table::Reported,
+                Table::Finished,
             ],
             cursor: 0,
             lane: KeyHash::default(),
@@ -150,9 +150,9 @@ impl Snapshot {
                 state.write(Entry::DeadLetterRow(sequence, offset, copy));
                 Some(sequence)
             }
-            Table::Reported => {
-                let offset = *state.reported.range(self.cursor..).next()?;
-                state.write(Entry::Reported(offset, true));
+            Table::Finished => {
+                let offset = *state.finished.range(self.cursor..).next()?;
+                state.write(Entry::Finished(offset, true));
                 Some(offset)
             }
         }

@@ -57,8 +57,9 @@ pub(super) struct State {
     pub held_keys: HeldKeys,
     pub recent: RecentSettlements,
     pub dead_letters: DeadLetters,
-    /// The offsets that a consumer group has dead-lettered.
-    pub reported: BTreeSet<u64>,
+    /// The offsets that are finished ahead of their turn: those that a consumer group has dead-lettered, or the canceled
+    /// messages of a share group that are unread or in a chunk.
+    pub finished: BTreeSet<u64>,
     pub journal: Journal,
     /// Whether [`Self::admits_copy`] has refused a message since the start of the last poll. It is not logged.
     pub awaits_quota: bool,
@@ -107,7 +108,7 @@ impl State {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.message_memory_bytes() + self.recent.memory_bytes() + self.reported.len() * 16
+        self.message_memory_bytes() + self.recent.memory_bytes() + self.finished.len() * 16
     }
 
     /// The size of the failed and delayed messages that are stored in the retry log.
@@ -250,6 +251,15 @@ impl State {
         }
     }
 
+    /// Whether the message at `offset`, which has just been read, was canceled. The caller must then drop it.
+    pub fn take_canceled(&mut self, offset: u64) -> bool {
+        let is_canceled = self.finished.contains(&offset) && holds(Rule::CancellationApplied);
+        if is_canceled {
+            self.write(Entry::Finished(offset, false));
+        }
+        is_canceled
+    }
+
     /// Makes the purge examine all rows, because one below its end may be undelivered.
     pub fn restart_purge(&mut self) {
         self.progress.is_purging = true;
@@ -387,8 +397,8 @@ impl State {
             }
             Entry::Published(sequence) => self.dead_letters.remove_through(sequence),
             Entry::DeadLetterRate(second, count) => self.dead_letters.set_rate(second, count),
-            Entry::Reported(offset, true) => _ = self.reported.insert(offset),
-            Entry::Reported(offset, false) => _ = self.reported.remove(&offset),
+            Entry::Finished(offset, true) => _ = self.finished.insert(offset),
+            Entry::Finished(offset, false) => _ = self.finished.remove(&offset),
             Entry::Reset => {
                 self.window = Window::default();
                 // Compaction may remove a tombstone once the group has copied it, so the source may not have it again.

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use corelog_api::share::{SkipMatchingRequest, SkipRequest};
+use corelog_batch::headers;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::OffsetQuery;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::share::{
-    Contract, DescribeShare, INSPECTED_MAX, Inspect, InspectedMessage, LeaseRequest, Leased,
-    LeasedRange, ListPaused, Outcome, PausedKey, Receipt, Skip, SkipPaused, SourcePosition, Stage,
-    SubscriptionKind,
+    Cancel, Contract, DescribeShare, INSPECTED_MAX, Inspect, InspectedMessage, LeaseRequest,
+    Leased, LeasedRange, ListPaused, Outcome, PausedKey, Receipt, Skip, SkipPaused, SourcePosition,
+    Stage, SubscriptionKind,
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::fetch::{FetchFrom, FetchRequest, FetchedPartition, fetch_response};
@@ -20,6 +21,7 @@ use corelog_net::http::paused::{
 use corelog_net::http::share::{
     SettleRequest, settle_response, validate_ack, validate_extend, validate_nack, validate_return,
 };
+use corelog_net::http::single_message::MessageQuery;
 use corelog_net::http::{HttpResponse, Problem};
 use corelog_net::operations::{PagePosition, PositionPage};
 use corelog_runtime::tenants::consume_budget;
@@ -30,6 +32,7 @@ use super::service::fetch::ShareFetchParameters;
 use super::service::subscriptions::Start;
 use crate::fetch::http::all_partitions;
 use crate::fetch::http::decoder::{BatchDecoder, Decoded};
+use crate::fetch::http::read_one;
 use crate::fetch::service::Delivery;
 use crate::http::context::{RequestContext, entry_work, offload_if_large};
 use crate::payloads;
@@ -407,7 +410,7 @@ async fn add_delivery_times(
     Ok(())
 }
 
-/// Gives up the failed message that blocks a key or a partition.
+/// Gives up the failed message that blocks a key or a partition, or cancels a delayed one.
 pub(crate) async fn skip_key(
     context: &mut RequestContext,
     group: &str,
@@ -433,13 +436,17 @@ pub(crate) async fn skip_key(
         Some(map.map_or_else(|| vec![owner], |map| map.lineage(owner)))
     })?;
     for index in candidates.unwrap_or_else(|| vec![index]) {
-        let log = PartitionId {
-            topic,
-            ..service.partitions().require(&body.topic, index)?
+        let source = service.partitions().require(&body.topic, index)?;
+        let log = PartitionId { topic, ..source };
+        let cancel = find_delayed(context, &body.topic, source, offset, key.as_deref()).await;
+        let skipped = match cancel {
+            Some(cancel) => service.share_groups().call(log, cancel).await,
+            None => {
+                let key = key.clone().map(Into::into);
+                service.share_groups().call(log, Skip(key, offset)).await
+            }
         };
-        let key = key.clone().map(Into::into);
-        let skipped = service.share_groups().call(log, Skip(key, offset));
-        match skipped.await {
+        match skipped {
             Err(Rejection::NotPaused) => {}
             skipped => return Ok(skip_response(index, skipped?)),
         }
@@ -451,6 +458,23 @@ pub(crate) async fn skip_key(
         )),
         None => problem,
     })
+}
+
+/// The request that cancels the message at `offset`, if the topic has it, it has `key` or that is `None`, and it is not due.
+async fn find_delayed(
+    context: &RequestContext,
+    topic: &str,
+    source: PartitionId,
+    offset: Option<Offset>,
+    key: Option<&[u8]>,
+) -> Option<Cancel> {
+    let offset = offset?;
+    let read = read_one(context, topic, source, offset, MessageQuery::default()).await;
+    let message = read.messages.first()?;
+    let due_ms = headers::number(headers::last(message.headers.refs(), headers::DELIVER_AT)?)?;
+    let is_selected = message.offset == offset && (key.is_none() || key == message.key.as_deref());
+    let key = message.key.as_deref().map(|key| key.to_vec().into());
+    (is_selected && due_ms > context.shard.now().wall.0).then_some(Cancel(offset, key, due_ms))
 }
 
 /// Restarts delivery at `targets`, which are partitions of one topic. Returns their previous start offsets and number of leases.

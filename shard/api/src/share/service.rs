@@ -58,7 +58,9 @@ impl ShareGroups<'_> {
             .authorize_share_action(log.topic, &action)
             .map(|()| {
                 let audited = match &action {
-                    ShareAction::Skip(..) => Some(("skip_message", String::new())),
+                    ShareAction::Skip(..) | ShareAction::Cancel(..) => {
+                        Some(("skip_message", String::new()))
+                    }
                     ShareAction::SkipPaused(_) => Some(("skip_messages", String::new())),
                     ShareAction::ResetShare(_) => Some(("reset_offsets", String::new())),
                     ShareAction::RedriveCorrected(correction) => Some((
@@ -88,7 +90,7 @@ impl ShareGroups<'_> {
                 // The offset identifies the message without revealing its key.
                 let mut error = response.as_ref().err().copied();
                 match &response {
-                    Ok(ShareResponse::Skip(offset)) => {
+                    Ok(ShareResponse::Skip(offset) | ShareResponse::Cancel(offset)) => {
                         entry.resource += &format!(" offset {offset}")
                     }
                     Ok(ShareResponse::SkipPaused(offsets)) => {

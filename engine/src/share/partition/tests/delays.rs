@@ -83,3 +83,27 @@ fn repeated_skip_keeps_a_delayed_message_that_blocks_nothing() {
     world.sleep(5_000);
     world.expect([1]);
 }
+
+#[test]
+fn delayed_message_is_canceled_before_it_is_read_and_in_a_lane() {
+    for contract in CONTRACTS {
+        let mut world = World::new(contract);
+        world.settings.parked_max = if contract.is_ordered() { 3 } else { 100 };
+        let due_ms = world.now.wall.0 + 5_000;
+        let cancel = |world: &mut World, offset| {
+            let key = Some(b"a".to_vec().into());
+            let result = world.handle(ShareAction::Cancel(Offset(offset), key, due_ms));
+            result.is_ok()
+        };
+        world.publish_delayed(vec![("a".into(), 5_000); 6]);
+        assert!(cancel(&mut world, 1) && !cancel(&mut world, 1));
+        world.expect([]);
+        assert!(cancel(&mut world, 4) && !cancel(&mut world, 4) && !cancel(&mut world, 1));
+        world.fail_over();
+        world.sleep(5_000);
+        assert!(!cancel(&mut world, 5));
+        assert_eq!(world.drain(Outcome::Ack), [0, 2, 3, 5], "{contract:?}");
+        let status = world.status();
+        assert_eq!((status.totals.skipped, status.unfinished), (2, 0));
+    }
+}

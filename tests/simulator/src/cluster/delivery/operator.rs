@@ -80,6 +80,9 @@ impl World {
         {
             self.record_committed_messages()?;
             self.correct_dead_letter(client, log, route);
+        } else if is_faulty && group != SHADOW_GROUP && self.rng.one_in(plan.cancel_one_in) {
+            self.record_committed_messages()?;
+            self.cancel_delayed(client, log, route);
         } else if self.rng.one_in(repair_one_in) {
             self.skip_key(client, log, route);
         } else if self.rng.one_in(repair_one_in) {
@@ -386,6 +389,28 @@ impl World {
         Some(())
     }
 
+    /// Cancels the newest message that is not due.
+    fn cancel_delayed(&mut self, client: usize, log: PartitionId, route: Route) {
+        let now_us = self.now_us;
+        let now_ms = self.true_time().0;
+        let history = &self.shares.log(log).history;
+        let mut messages = history.messages.iter().rev();
+        let Some((&offset, message)) = messages.find(|(_, message)| message.due_us > now_us) else {
+            return;
+        };
+        let key = message.content.key.clone();
+        let due_ms = now_ms + (message.due_us - now_us) / 1_000;
+        let key_bytes = key.clone().map(|key| key.into_bytes().into());
+        let action = ShareAction::Cancel(Offset(offset), key_bytes, due_ms);
+        let id = self.send_action(client, (log, route), action, Purpose::Skip);
+        let skip = Skip {
+            span: Span::open(now_us),
+            key,
+            offset: None,
+        };
+        self.shares.log(log).history.skips.insert(id.0, skip);
+    }
+
     /// Returns `None` if there are no dead letters or too many redrives.
     fn start_redrive(&mut self, group: &str) -> Option<()> {
         let origin = if group == SHADOW_GROUP {
@@ -519,8 +544,9 @@ impl World {
                 history.skips.remove(&id.0);
             }
             (_, Ok(Response::Share(response))) => match &**response {
-                ShareResponse::Skip(offset) => {
-                    self.trace.cover("skip");
+                ShareResponse::Skip(offset) | ShareResponse::Cancel(offset) => {
+                    let is_cancel = matches!(**response, ShareResponse::Cancel(_));
+                    self.trace.cover(if is_cancel { "cancel" } else { "skip" });
                     history
                         .skips
                         .entry(id.0)

@@ -60,6 +60,8 @@ pub struct DeliveryPlan {
     pub correction_one_in: u64,
     /// One in N actions of the operator pauses a group.
     pub pause_one_in: u64,
+    /// One in N actions of the operator cancels a delayed message.
+    pub cancel_one_in: u64,
     /// One in N actions of the operator is an offset reset.
     pub reset_one_in: u64,
     /// One in N actions of the operator deletes a dead-letter topic.
@@ -197,6 +199,7 @@ impl DeliveryPlan {
             repair_one_in: rng.pick(&[0, 4, 15]),
             correction_one_in: u64::from(features.has(Feature::Corrections)) * rng.pick(&[2, 6]),
             pause_one_in: rng.pick(&[0, 0, 30]),
+            cancel_one_in: u64::from(features.has(Feature::Delays)) * rng.pick(&[0, 5]),
             reset_one_in: u64::from(features.has(Feature::Resets)) * rng.pick(&[10, 30]),
             deletion_one_in: rng.pick(&[0, 0, 0, 20]),
         }

@@ -2,7 +2,7 @@
 
 use corelog_batch::{Codec, HeaderRef, headers};
 use corelog_delivery_checker::{
-    BYSTANDERS, DELAYS, GAPS, KEY_ORDER, LANES, LOSSES, NACKS, PURGES, STARVATION, SUSPECTS,
+    BYSTANDERS, DELAYS, GAPS, KEY_ORDER, LANES, LOSSES, NACKS, PURGES, SKIPS, STARVATION, SUSPECTS,
     TOMBSTONES,
 };
 use corelog_engine::batch_validation::{BatchValidator, Progress, PublishRules};
@@ -45,8 +45,8 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "delays-of-one-key",
-        description: "one key has more delayed messages than a retry log can park",
-        variants: 1,
+        description: "one key has more delayed messages than a retry log can park, of which some may be canceled",
+        variants: 2,
         plan: few_parked_messages,
         run: delays_of_one_key,
     },
@@ -451,8 +451,11 @@ fn nack_on_full_disk(world: &mut World, variant: u64) -> CheckResult {
     })
 }
 
-fn delays_of_one_key(world: &mut World, _: u64) -> CheckResult {
+fn delays_of_one_key(world: &mut World, variant: u64) -> CheckResult {
     let queue = set_up(world)?[0];
+    // The first is parked, and the others are in the lane.
+    let canceled: &[u64] = if variant == 1 { &[0, 7, 9] } else { &[] };
+    let due_ms = world.true_time().0 + 10_000;
     for _ in 0..10 {
         let batch = record(world, "alice", Some("reminder"), Some(10_000));
         queue.publish_batch(world, batch)?;
@@ -462,12 +465,18 @@ fn delays_of_one_key(world: &mut World, _: u64) -> CheckResult {
     ensure(early == [10], STARVATION, || {
         format!("{early:?} are delivered before the delay ends")
     })?;
+    for &offset in canceled {
+        let key = Some(b"alice".to_vec().into());
+        queue.act(world, ShareAction::Cancel(Offset(offset), key, due_ms))?;
+    }
     restart(world)?;
     world.run_for_ms(10_000)?;
     let late = queue.process(world)?.concat();
-    ensure(late == Vec::from_iter(0..10), DELAYS, || {
-        format!("{late:?} are delivered after the delay")
-    })
+    let details = || format!("{late:?} are delivered after the delay");
+    let is_canceled = |offset: &u64| canceled.contains(offset);
+    ensure(!late.iter().any(is_canceled), SKIPS, details)?;
+    let expected = Vec::from_iter((0..10).filter(|offset| !is_canceled(offset)));
+    ensure(late == expected, DELAYS, details)
 }
 
 fn deletion_without_workers(world: &mut World, _: u64) -> CheckResult {
