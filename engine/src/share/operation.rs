@@ -188,6 +188,14 @@ requests! {
         needs_writable_log: true,
     }
 
+    /// The number of messages that are failing, or `None` if workers have just processed others.
+    #[n(28)]
+    CountFailing -> Option<u32> {
+        access: Access::Brokers,
+        retry: RetrySafety::ReadOnly,
+        needs_writable_log: false,
+    }
+
     /// Returns the state of each message.
     #[n(40)]
     Inspect(#[n(0)] messages: Vec<InspectedMessage>) -> Vec<Inspection> {

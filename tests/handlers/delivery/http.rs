@@ -287,6 +287,24 @@ fn publish_to_each(fixture: &Fixture, topic: &str, partitions: usize, count: usi
     fixture.publish_json(topic, messages.collect());
 }
 
+fn outage_is_recognized_from_a_few_failures_in_each_partition(fixture: &Fixture) {
+    let queue = Queue::create(fixture, "outage", 6, "none");
+    publish_to_each(fixture, "outage", 6, 4);
+    let stalled = |group: &Value| {
+        let partitions = group["partitions"].as_array().unwrap().iter();
+        partitions
+            .filter(|partition| partition["share"]["stall"] == "outage")
+            .count()
+    };
+    let leased = fixture.lease("outage", "outage", 24);
+    fixture.nack("outage", &leased, "transient", "the database is down");
+    wait::for_state(|| queue.describe(), |group| stalled(group) > 0);
+    for _ in 0..24 {
+        fixture.ack("outage", &fixture.lease("outage", "outage", 1));
+    }
+    wait::for_state(|| queue.describe(), |group| stalled(group) == 0);
+}
+
 fn limits_hold_and_no_partition_starves(fixture: &Fixture) {
     Queue::create(fixture, "spread", 6, "none");
     publish_to_each(fixture, "spread", 6, 200);
@@ -424,6 +442,7 @@ fn run_cases(fixture: &Fixture) {
         failed_partition_waits_for_a_skip,
         delayed_messages_wait_until_they_are_due,
         delayed_message_is_canceled_by_its_offset,
+        outage_is_recognized_from_a_few_failures_in_each_partition,
         limits_hold_and_no_partition_starves,
         batch_that_expires_twice_is_retried_in_parts,
         messages_of_one_response_get_an_isolated_attempt,

@@ -54,11 +54,11 @@ use bytes::Bytes;
 
 use self::buffers::{Buffers, Needs};
 use self::draining::Draining;
-use self::entry::{CopyRef, Entry, KeyHash, Reason};
+use self::entry::{CopyRef, Entry, KeyHash};
 use self::isolation::{Isolation, Standing};
 use self::losses::Losses;
 use self::opening::Opening;
-use self::outage::Pace;
+use self::outage::{Outage, Pace};
 use self::reads::Reader;
 use self::reservation_round::Tokens;
 use self::rewrite::Rewrite;
@@ -478,6 +478,9 @@ impl SharePartition {
                 let key = key.as_ref().map(|key| key.as_slice());
                 ShareResponse::Cancel(admin::cancel(offset, key, due_ms, state, cx)?)
             }
+            ShareAction::CountFailing => {
+                ShareResponse::CountFailing(state.outage.count(state.has_failures(), cx))
+            }
             ShareAction::ResetShare(offset) => {
                 if i64::try_from(offset.0).is_err() {
                     return Err(Rejection::OffsetOutOfRange(None));
@@ -584,6 +587,8 @@ impl SharePartition {
             self.redrives.on_peer_response(&result, cx);
         } else if token == Draining::TOKEN {
             self.draining.on_response(result, state, cx);
+        } else if token == Outage::TOKEN {
+            state.outage.on_response(&result, self.log, cx);
         } else if Tokens::owns(token) {
             self.isolation.on_response(token, &result, cx);
         } else if token == SourceWatch::TOKEN {
@@ -621,9 +626,7 @@ impl SharePartition {
         if !cx.policy.waits_at_gap {
             state.progress.gap = None;
         }
-        let counts = state.window.counts();
-        let has_failures = state.parked.count(Reason::Retry) + counts.failed + counts.leased > 0;
-        state.outage.poll(has_failures, cx);
+        state.outage.poll(state.has_failures(), self.log, cx);
         oversized::restore_next(state, source, copies, cx);
         self.may_copy = !cx.is_congested && !state.exceeds_quota(cx) && !state.awaits_quota;
         self.watch.poll(state, source, parking, cx);

@@ -175,6 +175,12 @@ impl State {
         offset >= self.logged_progress.frontier && self.parked.is_tombstone(offset)
     }
 
+    /// Whether a message has failed and is to be retried, or may be about to fail.
+    pub fn has_failures(&self) -> bool {
+        let counts = self.window.counts();
+        self.parked.count(Reason::Retry) + counts.failed + counts.leased > 0
+    }
+
     /// Whether a limit forbids taking on new messages.
     pub fn is_full(&self, cx: &ShareContext) -> bool {
         // Of the messages that wait for their key, only those that are leased or next can fail.
