@@ -35,7 +35,7 @@ pub struct ShareSettings {
     pub read_bytes: usize,
     /// Maximum number of concurrent reads of parked messages.
     pub copy_reads_max: usize,
-    /// The size at which a batch of the retry log is closed, in bytes.
+    /// The size at which a batch of the retry log is closed, in bytes. A copy is read with its whole batch.
     pub append_bytes: usize,
     /// Minimum growth of the retry log between snapshots, in bytes.
     pub snapshot_bytes: u64,
@@ -52,7 +52,7 @@ pub struct ShareSettings {
 }
 
 impl ShareSettings {
-    /// The read of a smaller chunk costs about as much as that of one with this size.
+    /// A smaller chunk is written only if its key is stopped or keeps workers idle, and may later be merged with others.
     pub fn small_chunk_bytes(&self) -> usize {
         self.chunk_bytes / 8 * 3
     }
@@ -76,7 +76,7 @@ impl Default for ShareSettings {
             buffer_bytes: 32 << 20,
             read_bytes: 1 << 20,
             copy_reads_max: 32,
-            append_bytes: 16 << 10,
+            append_bytes: 4 << 10,
             snapshot_bytes: 4 << 20,
             work_bytes: 256 << 10,
             scan_records: 512,

@@ -98,8 +98,8 @@ pub type CallResult = Result<CallResponse, Rejection>;
 #[derive(Debug)]
 pub enum ShareEffect {
     /// Appends one record batch to the retry log, at the next offsets. If the append fails, the share
-    /// partition is dropped and loaded again.
-    Append(Bytes),
+    /// partition is dropped and loaded again. The number is its uncompressed size.
+    Append(Bytes, usize),
     /// Sends a request to the leader of a partition. Exactly one response follows, possibly an error.
     /// A publish, or a request to the retry log itself, first waits until all earlier transitions
     /// are committed.

@@ -190,11 +190,11 @@ impl<M: StateMachine> StateContext<'_, M> {
         token
     }
 
-    /// Appends an uncompressed batch of transitions that have taken effect.
-    pub fn append(&mut self, encoded: Bytes) {
+    /// Appends a batch of transitions that have taken effect.
+    pub fn append(&mut self, encoded: Bytes, uncompressed_bytes: usize) {
         self.outputs.batches.push(Batch {
-            uncompressed_bytes: encoded.len(),
             encoded,
+            uncompressed_bytes,
             token: None,
         });
     }
@@ -215,7 +215,8 @@ impl<M: StateMachine> StateContext<'_, M> {
                 assert!(appended.is_ok(), "a record of a state log was rejected");
             }
             let batch = builder.build().expect("the batch has a record");
-            self.append(batch.freeze());
+            let bytes = batch.len();
+            self.append(batch.freeze(), bytes);
         }
     }
 

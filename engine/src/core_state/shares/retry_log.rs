@@ -352,9 +352,9 @@ impl StateMachine for RetryLog {
         cx.outputs.withheld.append(&mut self.withheld);
         for effect in self.effects.drain(..) {
             match effect {
-                ShareEffect::Append(batch) => {
+                ShareEffect::Append(batch, uncompressed_bytes) => {
                     self.uncharged_storage_bytes += batch.len();
-                    cx.append(batch);
+                    cx.append(batch, uncompressed_bytes);
                 }
                 ShareEffect::Call(CallToken(token), target, request) => {
                     let needs_commit =

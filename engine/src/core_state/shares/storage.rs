@@ -1,6 +1,6 @@
 //! Keeps the retry logs of a core within their tenants' quotas of stored bytes.
 //!
-//! A retry log stores messages uncompressed and without a publish, so no ingress quota limits how much it
+//! A retry log stores messages without a publish, so no ingress quota limits how much it
 //! writes between two usage reports.
 
 use alloc::collections::BTreeMap;

@@ -28,6 +28,9 @@ const RELEASED_BACKOFF_MS: u64 = 1_000;
 /// The interval between checks for obsolete copies while lanes wait for room, in milliseconds.
 const TRIM_INTERVAL_MS: u64 = 200;
 
+/// The copies behind a retry stay in the buffers if it is due within this many milliseconds.
+const RETRY_SOON_MS: u64 = 2_000;
+
 /// A waiting message is read again together with this many of its successors.
 const SUCCESSORS_MAX: usize = 64;
 
@@ -175,13 +178,13 @@ impl Buffers {
             && !(state.has_stopped_messages && state.admits_chunks(cx));
         let capacity = capacity_bytes(state, cx);
         let kept_bytes = if is_idle { 0 } else { capacity };
-        let source_bytes = if state.lane_bytes() > 0 {
-            kept_bytes / 8 * 3
-        } else {
-            kept_bytes / 4 * 3
-        };
+        let has_lanes = state.lane_bytes() > 0;
+        let copy_bytes = kept_bytes / if has_lanes { 2 } else { 4 };
+        // The source also keeps its leased messages while there is room, because a failure returns them.
+        let used_bytes = self.copies.memory_bytes().max(kept_bytes / 4);
+        let source_bytes = kept_bytes - copy_bytes.min(used_bytes);
         self.update_source(needs, capacity, source_bytes, state, cx);
-        self.update_copies(needs, capacity, kept_bytes - source_bytes, state, cx);
+        self.update_copies(needs, capacity, copy_bytes, state, cx);
     }
 
     fn update_source(
@@ -249,7 +252,7 @@ impl Buffers {
         for (loader, (offset, bytes_max)) in self.loaders.iter_mut().zip(reads) {
             loader.load(
                 offset.filter(|offset| source.needs_read(*offset)),
-                bytes_max,
+                source.stored_bytes(bytes_max),
                 cx,
             );
         }
@@ -300,7 +303,7 @@ impl Buffers {
         let now = cx.now.monotonic;
         // A key that fails leaves the rest of its chunk behind, which takes the room of other lanes.
         let may_block_lanes = state.lanes.requests.len() > 0
-            && copies.cached_bytes() >= capacity / 2
+            && copies.cached_bytes() >= capacity / 8 * 3
             && now.ms_since(self.trimmed_at) >= TRIM_INTERVAL_MS;
         if copies.cached_bytes() > kept_bytes || may_block_lanes {
             self.trimmed_at = now;
@@ -308,7 +311,8 @@ impl Buffers {
             let all = needed(COPIES_HIGH).into_iter().chain(in_chunks);
             let log_offsets = BTreeSet::from_iter(all.map(|copy| copy.log_offset));
             copies.retain(|log_offset, message| {
-                log_offsets.contains(&log_offset) || is_open(message.offset.0, log_offset, state)
+                log_offsets.contains(&log_offset)
+                    || is_open(message.offset.0, log_offset, state, now_ms)
             });
             if copies.cached_bytes() > kept_bytes {
                 copies.retain(|log_offset, _| log_offsets.contains(&log_offset));
@@ -337,11 +341,16 @@ impl Buffers {
     }
 }
 
-/// Whether the copy at `log_offset` is that of a waiting message at `offset` whose key is being delivered.
-fn is_open(offset: u64, log_offset: u64, state: &State) -> bool {
-    state.parked.get(offset).is_some_and(|row| {
+/// Whether the copy at `log_offset` is that of a waiting message at `offset` whose key is being delivered, or soon will be.
+fn is_open(offset: u64, log_offset: u64, state: &State, now_ms: u64) -> bool {
+    let parked = &state.parked;
+    let is_retried_soon = |key| {
+        let first = parked.first_of(key).and_then(|first| parked.get(first));
+        first.is_some_and(|row| row.reason == Reason::Retry && row.due_ms <= now_ms + RETRY_SOON_MS)
+    };
+    parked.get(offset).is_some_and(|row| {
         row.reason == Reason::Waiting
             && row.copy.log_offset == log_offset
-            && !state.is_stopped(row.key, offset)
+            && (!state.is_stopped(row.key, offset) || is_retried_soon(row.key))
     })
 }

@@ -2,9 +2,12 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::ops::Range;
+
+use corelog_batch::BatchHeader;
 
 use super::entry::{Chunk, CopyRef, Entry};
-use super::journal::read_entries;
+use super::journal::read_some_entries;
 use super::reads::Reader;
 use crate::ids::PartitionId;
 use crate::share::message::Message;
@@ -16,8 +19,11 @@ const MERGE_DISTANCE: u64 = 64;
 /// The estimated size of an entry, without the content of a message.
 const ENTRY_BYTES: usize = 96;
 
-/// An upper estimate of the size of the header and the last entries of the batch of a chunk.
-const BATCH_OVERHEAD_BYTES: usize = 512;
+/// An upper estimate of the size of the header and the last entries of a batch.
+const BATCH_OVERHEAD_BYTES: usize = 256;
+
+/// The value of [`Copies::density`] at which a batch has the size of its chunk.
+const DENSITY_UNIT: usize = 1 << 10;
 
 const MESSAGE_OVERHEAD_BYTES: usize = 2 * size_of::<Message>();
 
@@ -32,6 +38,11 @@ pub(super) struct Copies {
     readers: Vec<Reader>,
     /// The copies to keep from the reads in flight, and their sizes.
     requested: BTreeMap<u64, usize>,
+    /// The sizes of the large chunks in those reads, by log offset.
+    chunk_sizes: BTreeMap<u64, usize>,
+    /// The stored size of recent chunks in relation to their messages, which compression reduces. A read that is too short for its
+    /// batch is repeated, so this is an upper estimate.
+    density: usize,
 }
 
 impl Copies {
@@ -42,6 +53,8 @@ impl Copies {
             bytes: 0,
             readers: Vec::new(),
             requested: BTreeMap::new(),
+            chunk_sizes: BTreeMap::new(),
+            density: DENSITY_UNIT,
         }
     }
 
@@ -114,23 +127,23 @@ impl Copies {
         let mut single = Vec::from(copies);
         single.extend(small.iter().flat_map(|chunk| chunk.copies()));
         single.retain(|copy| self.get(*copy).is_none());
-        let slack_bytes = cx.settings.append_bytes * 3 / 2;
+        let slack_bytes = cx.settings.append_bytes + BATCH_OVERHEAD_BYTES;
         let mut unassigned =
             BTreeMap::from_iter(single.iter().map(|copy| (copy.log_offset, copy.bytes)));
         self.requested = unassigned.clone();
         let spans = single.iter().filter_map(|copy| {
             let bytes = take_span(copy.log_offset, &mut unassigned, read_bytes)?;
-            Some((copy.log_offset, read_bytes.min(bytes + slack_bytes)))
+            Some((copy.log_offset, read_bytes.min(bytes + slack_bytes), bytes))
         });
+        let density = self.density;
         let whole = large.iter().map(|chunk| {
-            (
-                chunk.log_offset,
-                chunk.bytes as usize + BATCH_OVERHEAD_BYTES,
-            )
+            let bytes = chunk.bytes as usize;
+            let stored_bytes = bytes * density / DENSITY_UNIT + BATCH_OVERHEAD_BYTES;
+            (chunk.log_offset, stored_bytes, bytes)
         });
         let mut reads = 0;
         let mut total_bytes = 0;
-        for (log_offset, bytes_max) in spans.chain(whole) {
+        for (log_offset, bytes_max, content_bytes) in spans.chain(whole) {
             if reads == cx.settings.copy_reads_max.min(128) || total_bytes >= 2 * read_bytes {
                 break;
             }
@@ -140,8 +153,12 @@ impl Copies {
             }
             self.readers[reads].read(log_offset, bytes_max, cx);
             reads += 1;
-            total_bytes += bytes_max;
+            total_bytes += content_bytes;
         }
+        let sizes = large
+            .iter()
+            .map(|chunk| (chunk.log_offset, chunk.bytes as usize));
+        self.chunk_sizes = sizes.collect();
         let in_large = large.iter().flat_map(|chunk| chunk.copies());
         self.requested
             .extend(in_large.map(|copy| (copy.log_offset, copy.bytes)));
@@ -155,18 +172,32 @@ impl Copies {
             return;
         };
         let read = reader.on_response(result, cx);
+        if let Some(bytes) = self.chunk_sizes.get(&read.offset)
+            && let Some(Ok(header)) = read.batches.first().map(|batch| BatchHeader::parse(batch))
+        {
+            let stored_bytes = header.batch_bytes().saturating_sub(BATCH_OVERHEAD_BYTES);
+            let observed = (stored_bytes * DENSITY_UNIT / bytes).min(DENSITY_UNIT);
+            self.density = (observed + observed / 64).max(self.density - self.density / 16);
+        }
+        let requested = &self.requested;
+        let is_wanted = |offsets: Range<u64>| requested.range(offsets).next().is_some();
+        let mut found = Vec::new();
         let result = read.batches.iter().try_for_each(|batches| {
-            read_entries(batches, |offset, bytes| {
-                if self.requested.remove(&offset).is_some()
-                    && let Some(message) = Entry::parse(bytes)?.into_copy()
-                {
-                    self.bytes += memory_of(&message);
-                    let replaced = self.messages.insert(offset, message);
-                    self.bytes -= replaced.as_ref().map_or(0, memory_of);
+            read_some_entries(batches, is_wanted, |offset, bytes| {
+                if requested.contains_key(&offset) {
+                    found.push((offset, Entry::parse(bytes)?.into_copy()));
                 }
                 Ok(())
             })
         });
+        for (offset, copy) in found {
+            self.requested.remove(&offset);
+            if let Some(message) = copy {
+                self.bytes += memory_of(&message);
+                let replaced = self.messages.insert(offset, message);
+                self.bytes -= replaced.as_ref().map_or(0, memory_of);
+            }
+        }
         if result.is_err() {
             reader.fail(cx);
         } else if self.requested.contains_key(&read.offset) {

@@ -5,13 +5,14 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::iter::successors;
+use core::ops::Range;
 
 use bytes::Bytes;
 
 use super::SharePartition;
 use super::admission::order_of;
 use super::entry::{Entry, KeyHash, Phase, Reason, SettlementKind};
-use super::journal::read_entries;
+use super::journal::read_some_entries;
 use super::source_cache::Lookup;
 use super::state::State;
 use crate::ids::Offset;
@@ -27,7 +28,8 @@ impl SharePartition {
     /// The copy at `log_offset`, if these batches of a retry log contain it.
     pub fn read_copy(batches: &Bytes, log_offset: Offset) -> Option<Message> {
         let mut copy = None;
-        let result = read_entries(batches, |offset, bytes| {
+        let is_wanted = |offsets: Range<u64>| offsets.contains(&log_offset.get());
+        let result = read_some_entries(batches, is_wanted, |offset, bytes| {
             if offset == log_offset.get()
                 && let Some(message) = Entry::parse(bytes)?.into_copy()
             {

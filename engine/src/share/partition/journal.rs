@@ -1,18 +1,32 @@
 //! Collects entries into batches for the retry log, and reads them back.
 
 use alloc::string::{String, ToString};
+use core::ops::Range;
 
-use bytes::Bytes;
-use corelog_batch::{BatchBuilder, BatchOptions, decompress, record_refs, verify_stored_batch};
+use bytes::{Bytes, BytesMut};
+use corelog_batch::{
+    BatchBuilder, BatchHeader, BatchOptions, Codec, Compression, HEADER_BYTES, decompress,
+    recompress, record_refs, verify_stored_batch,
+};
 
 use super::entry::Entry;
 use crate::limits::BATCH_BYTES_MAX;
+
+/// Compressing or decompressing a larger batch in one step would stall the core.
+const COMPRESSED_BYTES_MAX: usize = 512 << 10;
+
+const COMPRESSION: Compression = Compression {
+    codec: Codec::Zstd,
+    level: Some(1),
+};
 
 #[derive(Debug, Default)]
 pub(super) struct Journal {
     batch: Option<BatchBuilder>,
     /// The log offset of the next entry.
     pub next_offset: u64,
+    /// Whether the open batch is to be compressed.
+    pub compresses: bool,
 }
 
 impl Journal {
@@ -36,21 +50,45 @@ impl Journal {
         self.next_offset - 1
     }
 
-    /// Closes the open batch.
-    pub fn take_batch(&mut self, now_ms: u64) -> Option<Bytes> {
+    /// Closes the open batch, and returns it with its uncompressed size.
+    pub fn take_batch(&mut self, now_ms: u64) -> Option<(Bytes, usize)> {
         let mut batch = self.batch.take()?.build().ok()?;
+        let uncompressed_bytes = batch.len();
+        if core::mem::take(&mut self.compresses) && uncompressed_bytes <= COMPRESSED_BYTES_MAX {
+            batch = compressed(&batch).unwrap_or(batch);
+        }
         corelog_batch::stamp_log_append_time(&mut batch, now_ms as i64);
-        Some(batch.freeze())
+        Some((batch.freeze(), uncompressed_bytes))
     }
+}
+
+/// Returns `None` unless compression saves a quarter of the batch.
+fn compressed(batch: &[u8]) -> Option<BytesMut> {
+    let header = BatchHeader::parse(batch).ok()?;
+    let result = recompress(header, &batch[HEADER_BYTES..], COMPRESSION).ok()?;
+    (result.len() <= batch.len() / 4 * 3).then_some(result)
 }
 
 /// Calls `visit` with the log offset and the bytes of each entry in concatenated batches.
 pub(super) fn read_entries(
     batches: &Bytes,
+    visit: impl FnMut(u64, &[u8]) -> Result<(), String>,
+) -> Result<(), String> {
+    read_some_entries(batches, |_| true, visit)
+}
+
+/// Like [`read_entries`], but omits the batches whose log offsets are not wanted.
+pub(super) fn read_some_entries(
+    batches: &Bytes,
+    is_wanted: impl Fn(Range<u64>) -> bool,
     mut visit: impl FnMut(u64, &[u8]) -> Result<(), String>,
 ) -> Result<(), String> {
     for batch in corelog_batch::batches(batches.clone()) {
         let (header, batch) = batch.map_err(|error| error.to_string())?;
+        let first = header.base_offset as u64;
+        if !is_wanted(first..first.max(header.next_offset() as u64)) {
+            continue;
+        }
         let body = verify_stored_batch(&batch)
             .and_then(|_| decompress(&batch, BATCH_BYTES_MAX))
             .map_err(|error| error.to_string())?;

@@ -78,6 +78,11 @@ impl Lanes {
         self.small_chunks
     }
 
+    /// The mean size of a chunk.
+    pub fn chunk_bytes(&self) -> u64 {
+        self.bytes / self.chunks.len().max(1) as u64
+    }
+
     pub fn memory_bytes(&self) -> usize {
         self.len() * LANE_BYTES + self.chunks.memory_bytes() + self.requests.memory_bytes()
     }

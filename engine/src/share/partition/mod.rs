@@ -207,11 +207,9 @@ impl SharePartition {
     /// # Errors
     /// The reason, if the batch is invalid.
     pub fn replay(&mut self, batch: &Bytes) -> Result<Replayed, String> {
-        let mut replayed = Replayed {
-            bytes: batch.len(),
-            ..Replayed::default()
-        };
+        let mut replayed = Replayed::default();
         journal::read_entries(batch, |offset, bytes| {
+            replayed.bytes += bytes.len();
             let entry = Entry::parse(bytes)
                 .map_err(|error| format!("invalid entry at offset {offset}: {error}"))?;
             match &entry {
@@ -228,6 +226,8 @@ impl SharePartition {
             self.state.apply(offset, entry);
             Ok(())
         })?;
+        // The entries of a compressed batch are larger than the batch.
+        replayed.bytes = replayed.bytes.max(batch.len());
         Ok(replayed)
     }
 
@@ -866,8 +866,13 @@ impl SharePartition {
             self.opening.cancel(&mut self.state);
             self.is_starved = false;
         } else if !self.state.progress.is_purging {
+            // The keys share a lease. What is read beyond their part is wasted if a message fails.
+            let keys = self.state.lanes.requests.len()
+                + self.state.parked.waiting_ready()
+                + self.opening.loading().count();
+            let run = (self.lease_messages as usize / keys.max(1)).min(self.run_max as usize);
             // The next run of a key is read while a worker has the current one.
-            let depth = 2 * self.run_max.max(1) as usize;
+            let depth = 2 * run.max(1);
             let copies = &self.buffers.copies;
             self.opening
                 .advance(depth, &mut self.state, copies, &mut opening, cx);

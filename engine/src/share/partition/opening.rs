@@ -62,7 +62,7 @@ impl Opening {
             self.opened_at = Some(cx.now.monotonic);
             false
         });
-        let bytes_max = capacity_bytes(state, cx) / 2;
+        let bytes_max = capacity_bytes(state, cx) / 8 * 3;
         let mut bytes =
             copies.cached_bytes() + self.loading().map(chunk_memory_bytes).sum::<usize>();
         while !budget.is_spent()

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use super::Budget;
 use super::buffers::capacity_bytes;
 use super::copies::Copies;
-use super::entry::{Chunk, CopyRef, Entry, KeyHash};
+use super::entry::{Chunk, CopyRef, Entry, KeyHash, Reason};
 use super::state::State;
 use crate::limits::COPY_BYTES_MAX;
 use crate::share::ShareContext;
@@ -22,10 +22,13 @@ use crate::share::ShareContext;
 const SIZE_FACTOR: u64 = 3;
 
 /// The same while lanes are being delivered, which soon makes their oldest copies obsolete.
-const DRAINING_SIZE_FACTOR: u64 = 8;
+const DRAINING_SIZE_FACTOR: u64 = 16;
 
 /// Small chunks are merged once there are this many for each lane.
 const SMALL_CHUNKS_PER_LANE: usize = 16;
+
+/// Small chunks that fill a batch each are merged once the index of the lanes takes this much memory.
+const ROW_BYTES_MAX: usize = 4 << 20;
 
 /// The most items that are read together.
 const PLANNED_MAX: usize = 256;
@@ -43,6 +46,8 @@ pub(super) struct Rewrite {
 struct Pass {
     /// The copies below this log offset are rewritten. It is zero if the pass only merges chunks.
     below: u64,
+    /// Whether lanes were being delivered when it began.
+    is_draining: bool,
     /// The next row to plan. An opened chunk becomes parked messages, so the lanes come first.
     cursor: Option<Cursor>,
     planned: VecDeque<Item>,
@@ -125,7 +130,11 @@ impl Rewrite {
             && log_bytes >= factor * state.live_bytes() + cx.settings.snapshot_bytes;
         let small_chunks = state.lanes.small_chunks();
         self.small_chunks = self.small_chunks.min(small_chunks);
-        let merges = small_chunks > SMALL_CHUNKS_PER_LANE * state.lanes.len()
+        // A merge reads the chunks once more, which is worth it only if their rows are numerous for what they hold.
+        let has_many_rows = state.lanes.chunk_bytes() < cx.settings.append_bytes as u64
+            || state.lanes.memory_bytes() > ROW_BYTES_MAX.min(cx.memory_bytes_max / 8);
+        let merges = has_many_rows
+            && small_chunks > SMALL_CHUNKS_PER_LANE * state.lanes.len()
             && small_chunks > 2 * self.small_chunks;
         (frees_log || merges).then(|| Pass {
             below: if frees_log {
@@ -133,6 +142,7 @@ impl Rewrite {
             } else {
                 0
             },
+            is_draining,
             cursor: Some(Cursor::Lanes(KeyHash::default(), 0)),
             planned: VecDeque::new(),
         })
@@ -178,7 +188,11 @@ impl Pass {
                 let (offset, parked) = state.parked.next(offset)?;
                 self.cursor = Some(Cursor::Parked(offset + 1));
                 let is_old = parked.reason.has_copy() && parked.copy.log_offset < self.below;
-                is_old.then_some(Item::Parked(offset, parked.copy))
+                // The messages of an opened chunk are about to be delivered from the buffers.
+                let is_next = self.is_draining
+                    && parked.reason == Reason::Waiting
+                    && !state.is_stopped(parked.key, offset);
+                (is_old && !is_next).then_some(Item::Parked(offset, parked.copy))
             }
             Cursor::DeadLetters(sequence) => {
                 self.cursor = None;

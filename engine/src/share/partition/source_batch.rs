@@ -55,6 +55,11 @@ impl SourceBatch {
         self.body.len() / self.header.record_count.max(1) as usize
     }
 
+    /// How many times larger the records are than the stored batch, rounded down.
+    pub fn compression_ratio(&self) -> usize {
+        self.body.len() / self.stored.len()
+    }
+
     /// The memory in addition to `stored`.
     pub fn decoded_bytes(&self) -> usize {
         let is_compressed = !matches!(self.header.codec(), Ok(Codec::None));

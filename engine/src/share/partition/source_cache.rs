@@ -37,6 +37,8 @@ pub(super) struct SourceCache {
     offsets: u64,
     /// The log start offset of the source, as of the latest read.
     pub log_start: u64,
+    /// The memory that the latest extent takes for each stored byte, rounded down.
+    expansion: usize,
 }
 
 impl SourceCache {
@@ -48,6 +50,11 @@ impl SourceCache {
     pub fn estimate_bytes(&self, offsets: u64) -> usize {
         let bytes = (self.bytes as u128 * u128::from(offsets)).checked_div(self.offsets.into());
         usize::try_from(bytes.unwrap_or(0)).unwrap_or(usize::MAX)
+    }
+
+    /// The size of a read whose batches would take about `memory_bytes` once they are decompressed.
+    pub fn stored_bytes(&self, memory_bytes: usize) -> usize {
+        memory_bytes / self.expansion.max(1)
     }
 
     /// The message at `offset`, if it is buffered.
@@ -103,6 +110,9 @@ impl SourceCache {
         }
         offsets.start = offsets.start.max(self.log_start.min(requested));
         if offsets.contains(&requested) {
+            let stored = extent.batches.iter().map(|batch| batch.stored.len());
+            let decoded = extent.batches.iter().map(SourceBatch::decoded_bytes);
+            self.expansion = 1 + decoded.sum::<usize>() / stored.sum::<usize>().max(1);
             self.bytes += extent.bytes;
             self.offsets += offsets.end - offsets.start;
             self.extents.insert(offsets.start, extent);

@@ -8,6 +8,9 @@
 //!   long queues, so that the frontier advances. Short queues usually drain by themselves, and their chunks would be
 //!   expensive to read, so they are moved only if they keep workers idle.
 //!
+//! Only one sweep in each interval moves all messages of stopped keys. The others leave recent short queues, which become larger
+//! chunks if they wait.
+//!
 //! A group that keeps up has none of these reasons, and copies nothing.
 //!
 //! Invariant 1: a message leaves the window in the same append that stores its copy.
@@ -28,7 +31,7 @@ use crate::mutations::{Rule, holds};
 use crate::share::{Message, ShareContext};
 use crate::time::Monotonic;
 
-/// The interval between sweeps, unless the frontier has moved while workers are waiting, in milliseconds.
+/// The interval between sweeps, unless workers are waiting and another sweep may help, in milliseconds.
 const INTERVAL_MS: u64 = 1_000;
 
 /// How long the oldest pending message may hold up the frontier before short queues are moved, in milliseconds.
@@ -38,8 +41,14 @@ const PATIENCE_MS: u64 = 10_000;
 const FEW_MESSAGES: u64 = 256;
 const SPARSE_RATIO: u64 = 16;
 
+/// A queue is old if it begins in the first of this many parts of the pending offsets.
+const OLD_PART: u64 = 8;
+
 /// The most messages of a key that are examined for one chunk.
 const EXAMINED_MAX: usize = 1_024;
+
+/// The chunks of a compressed source are at most this many times as large as others.
+const CHUNK_FACTOR_MAX: usize = 4;
 
 /// Why the frontier should pass the keys that fill the buffers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -55,8 +64,10 @@ pub(super) enum Demand {
 pub(super) struct Spill {
     pub demand: Demand,
     sweep: Option<Sweep>,
-    /// The time and the frontier at which the latest sweep began.
-    latest: Option<(Monotonic, u64)>,
+    /// The frontier at which the latest sweep began, if it has moved nothing.
+    futile_at: Option<u64>,
+    /// From this time, the next sweep moves all messages of stopped keys.
+    next_complete: Monotonic,
     obstacle: Option<Obstacle>,
 }
 
@@ -80,6 +91,9 @@ struct Sweep {
     makes_room: bool,
     /// Below this offset, short queues are moved too.
     all_below: u64,
+    /// The same for the keys that are stopped, and for those that have a lane.
+    stopped_below: u64,
+    laned_below: u64,
 }
 
 impl Spill {
@@ -148,6 +162,7 @@ impl Spill {
         if self.sweep.is_none() {
             self.start_if_due(oldest, is_full, state, source, cx);
         }
+        let pending = state.window.pending_count();
         let mut has_progress = false;
         while let Some(sweep) = &mut self.sweep
             && !budget.is_spent()
@@ -160,6 +175,9 @@ impl Spill {
                 None => self.sweep = None,
             }
             has_progress = true;
+        }
+        if state.window.pending_count() < pending {
+            self.futile_at = None;
         }
         has_progress
     }
@@ -186,9 +204,8 @@ impl Spill {
             .and_then(|first| state.parked.get(first))
             .is_some_and(|row| !row.reason.has_copy());
         let is_urgent = has_idle_workers || (is_full && is_paused);
-        let is_due = self.latest.is_none_or(|(started_at, earlier_frontier)| {
-            now.ms_since(started_at) >= INTERVAL_MS || (is_urgent && earlier_frontier != frontier)
-        });
+        let is_complete = now >= self.next_complete;
+        let is_due = is_complete || (is_urgent && self.futile_at != Some(frontier));
         if !is_due || !(makes_room || state.has_stopped_messages || oldest < source.log_start) {
             return;
         }
@@ -196,12 +213,18 @@ impl Spill {
         let are_few = pending <= FEW_MESSAGES.max(frontier.saturating_sub(oldest) / SPARSE_RATIO);
         let is_overdue =
             has_idle_workers && ((are_few && is_lasting) || self.obstructed_ms(cx) >= PATIENCE_MS);
-        state.has_stopped_messages = false;
-        self.latest = Some((now, frontier));
+        if is_complete {
+            state.has_stopped_messages = false;
+            self.next_complete = now.plus_ms(INTERVAL_MS);
+        }
+        self.futile_at = Some(frontier);
+        let old_end = oldest + frontier.saturating_sub(oldest) / OLD_PART + 1;
         self.sweep = Some(Sweep {
             cursor: oldest,
             end: frontier,
             makes_room,
+            stopped_below: if is_complete { frontier } else { old_end },
+            laned_below: old_end,
             all_below: if is_overdue {
                 oldest.midpoint(frontier) + 1
             } else {
@@ -245,16 +268,17 @@ impl Sweep {
         source: &SourceCache,
         cx: &ShareContext,
     ) -> bool {
-        if offset < source.log_start || state.is_stopped(key, offset) {
+        let is_stopped = state.is_stopped(key, offset);
+        if offset < source.log_start || (is_stopped && offset < self.stopped_below) {
             return true;
         }
-        if !self.makes_room || state.window.is_ready(offset) {
+        if !(self.makes_room || is_stopped) || state.window.is_ready(offset) {
             return false;
         }
         // The queue is measured once: at its first message, or at the second if the first is ready.
         let mut front = state.window.queue(key).take(2);
         offset < self.all_below
-            || state.lanes.get(key).is_some()
+            || (offset < self.laned_below && state.lanes.get(key).is_some())
             || (front.any(|first| first == offset) && is_long(key, state, cx))
     }
 }
@@ -262,7 +286,7 @@ impl Sweep {
 /// Whether the source from the oldest pending message up to `end` takes the part of the buffers that it may have.
 fn fills_buffers(end: u64, state: &State, source: &SourceCache, cx: &ShareContext) -> bool {
     state.window.next_pending(0).is_some_and(|oldest| {
-        source.estimate_bytes(end.saturating_sub(oldest)) > capacity_bytes(state, cx) / 4
+        source.estimate_bytes(end.saturating_sub(oldest)) > capacity_bytes(state, cx) / 8 * 3
     })
 }
 
@@ -296,10 +320,11 @@ fn move_queue(
         state.write(Entry::Parked(key, reason, due_ms, first));
         state.write(Entry::RunRemoved(offset, 1));
     } else {
+        let bytes_max = chunk_bytes_max(offset, state, source, cx);
         let mut messages = Vec::from([first]);
         let successors = state.window.queue_after(key, offset).take(EXAMINED_MAX);
         for message in successors.map_while(|later| source.message(later)) {
-            if bytes + message.bytes() > cx.settings.chunk_bytes {
+            if bytes + message.bytes() > bytes_max {
                 break;
             }
             if own_row(&message, cx).is_none() {
@@ -316,6 +341,18 @@ fn move_queue(
     }
     budget.spend(bytes);
     state.end_transition(cx);
+}
+
+/// The size limit of a chunk that starts at `offset`. Each read has a fixed cost, so messages that compress well get larger chunks.
+fn chunk_bytes_max(offset: u64, state: &State, source: &SourceCache, cx: &ShareContext) -> usize {
+    let ratio = match source.lookup(offset) {
+        Lookup::Batch(batch) => batch.compression_ratio().min(CHUNK_FACTOR_MAX),
+        _ => 1,
+    };
+    let bytes = cx.settings.chunk_bytes;
+    (bytes * ratio)
+        .min(capacity_bytes(state, cx) / 16)
+        .max(bytes)
 }
 
 /// The reason and the due time with which a message is parked, if the index of the lanes is too coarse for it.

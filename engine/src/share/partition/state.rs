@@ -27,7 +27,7 @@ use crate::invariants::Checker;
 use crate::mutations::{Rule, holds};
 use crate::share::{Message, ShareContext, ShareEffect, ShareSettings};
 
-/// Copies are uncompressed and per group, so they can far exceed the published size. A tenant over its
+/// Most copies are uncompressed, and each group has its own, so they can far exceed the published size. A tenant over its
 /// quota of stored bytes therefore receives new messages only while a retry log has less than this.
 const OVER_QUOTA_COPY_BYTES_MAX: u64 = 1 << 20;
 
@@ -221,11 +221,12 @@ impl State {
         !is_short_of_space || self.lane_bytes() < OVER_QUOTA_COPY_BYTES_MAX
     }
 
-    /// Ends the open batch before a chunk of `bytes` that fills a batch by itself, so that a read returns nothing else. Must be
-    /// called between transitions.
+    /// Gives a chunk of `bytes` that fills a batch by itself a compressed batch of its own, so that a read returns nothing else.
+    /// Must be called between transitions.
     pub fn begin_chunk(&mut self, bytes: usize, cx: &mut ShareContext) {
         if bytes >= cx.settings.append_bytes {
             self.flush(cx);
+            self.journal.compresses = true;
         }
     }
 
@@ -295,8 +296,9 @@ impl State {
             let batch_bytes = (self.journal.batch_bytes() + PROGRESS_BYTES) as u64;
             self.progress.log_bytes = self.progress.log_bytes.saturating_add(batch_bytes);
             self.write(Entry::Progress(self.progress.clone()));
-            let batch = self.journal.take_batch(cx.now.wall.0);
-            cx.effects.extend(batch.map(ShareEffect::Append));
+            if let Some((batch, bytes)) = self.journal.take_batch(cx.now.wall.0) {
+                cx.effects.push(ShareEffect::Append(batch, bytes));
+            }
         }
     }
 

@@ -1,10 +1,7 @@
 //! Messages that wait behind a paused, delayed or slow key.
 
-use alloc::collections::BTreeMap;
-use alloc::string::ToString;
-
 use super::*;
-use crate::tests::rng::Rng;
+use crate::share::partition::entry::Reason;
 
 fn lost(world: &mut World) -> Vec<(bool, u64, u64)> {
     let gaps = world.paused().into_iter().filter(|entry| entry.lost > 0);
@@ -17,6 +14,13 @@ fn log_bytes(world: &World, batches: Range<usize>) -> usize {
         .iter()
         .map(|batch| batch.1.len())
         .sum()
+}
+
+fn uncompressed_bytes(world: &World, batches: Range<usize>) -> usize {
+    let bodies = world.log.batches[batches]
+        .iter()
+        .map(|batch| corelog_batch::decompress(&batch.1, 1 << 30).unwrap());
+    bodies.map(|body| body.len()).sum()
 }
 
 #[test]
@@ -180,13 +184,15 @@ fn failover_does_not_replay_a_lane_and_a_drained_lane_frees_the_log() {
     world.drain(reject());
     world.sleep(1_000);
     assert!(world.status().lane_bytes > 9_900_000);
-    assert!(log_bytes(&world, world.replayed_batches()) < 500_000);
+    // The values are mostly zeros, so their chunks are compressed.
+    assert!(log_bytes(&world, world.retained_batches()) < 1_000_000);
+    assert!(uncompressed_bytes(&world, world.replayed_batches()) < 500_000);
     world.fail_over();
     assert!(world.partition.as_ref().unwrap().memory_bytes() < 50_000);
     world.skip("a").unwrap();
     assert_eq!(world.drain(Outcome::Ack), Vec::from_iter(1..1_000));
     world.sleep(1_000);
-    assert!(log_bytes(&world, world.retained_batches()) < 300_000);
+    assert!(uncompressed_bytes(&world, world.retained_batches()) < 300_000);
 }
 
 #[test]

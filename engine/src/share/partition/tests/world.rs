@@ -140,8 +140,6 @@ pub struct World {
     pub peak_memory_bytes: usize,
     /// The size of the values that are published, if it is above eight bytes.
     pub value_bytes: usize,
-    /// The size of the batches that reads of the source and of the retry log have returned.
-    pub read_bytes: usize,
     pub log_id: PartitionId,
     snapshots: Snapshots,
     /// Whether the next part of a snapshot can be written.
@@ -213,7 +211,6 @@ impl World {
             calls: Vec::new(),
             peak_memory_bytes: 0,
             value_bytes: 0,
-            read_bytes: 0,
             checks: CheckSchedule::default(),
             log_id: PartitionId {
                 topic: image.topic_named("default", "retries").unwrap().id,
@@ -364,8 +361,8 @@ impl World {
     fn perform(&mut self, effects: Vec<ShareEffect>) {
         for effect in effects {
             match effect {
-                ShareEffect::Append(batch) => {
-                    self.snapshots.on_appended(batch.len());
+                ShareEffect::Append(batch, uncompressed_bytes) => {
+                    self.snapshots.on_appended(uncompressed_bytes);
                     self.log.append(&batch);
                 }
                 ShareEffect::Call(token, target, request) => {
@@ -449,11 +446,6 @@ impl World {
             for (token, target, request) in mem::take(&mut self.calls) {
                 match self.execute(target, &request) {
                     Some(result) => {
-                        if let Ok(CallResponse::Fetched(parts)) = &result {
-                            let batches =
-                                parts[0].result.iter().flat_map(|fetched| &fetched.batches);
-                            self.read_bytes += batches.map(Bytes::len).sum::<usize>();
-                        }
                         self.call(|partition, cx| partition.on_response(token, result, cx));
                         is_busy = true;
                     }

@@ -224,7 +224,7 @@ fn share_settings(rng: &mut Rng) -> ShareSettings {
         buffer_bytes: rng.pick(&[512, 1 << 20]),
         read_bytes: rng.pick(&[300, 4 << 10, 4 << 10]),
         copy_reads_max: rng.pick(&[1, 4]),
-        append_bytes: rng.pick(&[100, 16 << 10, 16 << 10]),
+        append_bytes: rng.pick(&[100, 4 << 10, 4 << 10]),
         snapshot_bytes: rng.pick(&[500, 4 << 10]),
         work_bytes: rng.pick(&[600, 1 << 20]),
         scan_records: rng.pick(&[2, 256]),
