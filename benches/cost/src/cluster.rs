@@ -4,20 +4,25 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use corelog_engine::controller::{
-    BrokerStart, TopicDefaults, TopicRequest, create_topic, start_broker,
+    BrokerStart, SubscriptionRequest, TopicDefaults, TopicRequest, create_dead_letter_topic,
+    create_topic, start_broker, subscribe,
 };
 use corelog_engine::core_state::CoreSettings;
-use corelog_engine::disk::{DiskReply, DiskRequest};
-use corelog_engine::effect::Event;
-use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
+use corelog_engine::disk::DiskRequest;
+use corelog_engine::effect::{CallId, Event};
+use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId, PartitionId};
+use corelog_engine::limits::BLOCK_BYTES;
 use corelog_engine::log::IssuedRequest;
 use corelog_engine::metadata::{Image, MetadataRecord};
+use corelog_engine::request::{Request, RequestId, RequestResult};
+use corelog_engine::share::SubscriptionKind;
 use corelog_engine::tenant::DEFAULT_TENANT;
 use corelog_engine::time::{Monotonic, Now, Wall};
 use corelog_tuning::workload::splitmix64;
 
 use crate::clients::{Clients, Connection, Frame};
-use crate::core::{Core, Input, Output};
+use crate::core::{Core, DIRECT_FLAG, Input, Output};
+use crate::disk::Disk;
 use crate::meter::Profile;
 use crate::{Counts, Report, Scenario, TOPIC};
 
@@ -33,15 +38,16 @@ const TAIL_CACHE_BYTES: usize = 4 << 20;
 /// The wall-clock time at the start, in milliseconds.
 const EPOCH_MS: u64 = 1_700_000_000_000;
 
-#[expect(clippy::large_enum_variant, reason = "the queue holds it in a box")]
 enum Scheduled {
     Core(usize, Input),
     Flush(u32),
     Response(Connection, Bytes),
+    Reply(RequestId, RequestResult),
 }
 
 struct MeteredCore {
     core: Core,
+    disk: Disk,
     counts: Counts,
     /// The time of its last input.
     awake_at_us: u64,
@@ -60,12 +66,25 @@ pub struct Cluster {
     is_producing: bool,
     profile: Profile,
     outputs: Vec<Output>,
+    /// The core and the id of each call in flight.
+    calls: BTreeMap<RequestId, (usize, CallId)>,
+    /// The responses that [`Self::take_reply`] has yet to return.
+    replies: BTreeMap<RequestId, RequestResult>,
 }
 
 impl Cluster {
     /// Creates the brokers and the topic, and starts the clients once the topic is ready.
     pub fn start(scenario: Scenario) -> Self {
-        let image = initial_image(&scenario);
+        Self::with_topic(scenario, Vec::new(), Disk::default)
+    }
+
+    /// Like [`Self::start`], with these settings of the topic.
+    pub fn with_topic(
+        scenario: Scenario,
+        configs: Vec<(String, Option<String>)>,
+        new_disk: fn() -> Disk,
+    ) -> Self {
+        let image = initial_image(&scenario, configs);
         let topic = image.topic_named(DEFAULT_TENANT, TOPIC).unwrap();
         let leaders = topic
             .iter()
@@ -82,9 +101,12 @@ impl Cluster {
             is_producing: true,
             profile: Profile::Off,
             outputs: Vec::with_capacity(1 << 12),
+            calls: BTreeMap::new(),
+            replies: BTreeMap::new(),
         };
         for broker in (1..=scenario.brokers).map(BrokerId) {
-            (0..scenario.cores).for_each(|core| cluster.start_core(broker, CoreIndex(core)));
+            (0..scenario.cores)
+                .for_each(|core| cluster.start_core(broker, CoreIndex(core), new_disk()));
         }
         cluster.run_for(STARTUP_US);
         for producer in 0..scenario.producers {
@@ -97,15 +119,18 @@ impl Cluster {
         cluster
     }
 
-    fn start_core(&mut self, broker: BrokerId, core: CoreIndex) {
-        let settings = CoreSettings {
+    fn start_core(&mut self, broker: BrokerId, core: CoreIndex, disk: Disk) {
+        let mut settings = CoreSettings {
             incarnation: incarnation(broker),
             tail_cache_bytes: TAIL_CACHE_BYTES,
             ..CoreSettings::new(broker, core)
         };
+        // The scrubber's reads depend on the time that passes, and not on the load.
+        settings.config.scrub_bytes_per_s_per_core = 0;
         let window_us = self.scenario.commit_window_us;
         self.cores.push(MeteredCore {
             core: Core::new(settings, self.image.clone(), window_us, self.now()),
+            disk,
             counts: Counts::default(),
             awake_at_us: 0,
         });
@@ -152,6 +177,63 @@ impl Cluster {
         }
     }
 
+    pub fn image(&self) -> &Image {
+        &self.image
+    }
+
+    /// The sum over all cores since the start.
+    pub fn counts(&self) -> Counts {
+        let mut total = Counts::default();
+        self.cores.iter().for_each(|core| total.add(&core.counts));
+        total
+    }
+
+    /// Subscribes a share group. Returns the topic's first partition and its retry log.
+    pub fn subscribe(&mut self, group: &str) -> (PartitionId, PartitionId) {
+        let topic = self.image.topic_named(DEFAULT_TENANT, TOPIC).unwrap();
+        let (source, _) = topic.iter().next().unwrap();
+        let request = SubscriptionRequest {
+            group: group.into(),
+            source: source.topic,
+            kind: SubscriptionKind::Share,
+            start_offsets: Vec::new(),
+        };
+        let defaults = TopicDefaults::default();
+        let records = subscribe(&self.image, &request, &defaults, &mut self.new_ids());
+        records
+            .unwrap()
+            .iter()
+            .for_each(|record| self.commit(record));
+        self.run_for(STARTUP_US);
+        let topic = self.image.retry_topic(group, source.topic).unwrap().id;
+        (source, PartitionId { topic, ..source })
+    }
+
+    /// Sends a client's request to the leader of its partition.
+    pub fn send(&mut self, request: Request) -> RequestId {
+        self.deliver(ONE_WAY_US, request)
+    }
+
+    /// The response to a request of [`Self::send`], once it has arrived.
+    pub fn take_reply(&mut self, id: RequestId) -> Option<RequestResult> {
+        self.replies.remove(&id)
+    }
+
+    fn deliver(&mut self, after_us: u64, request: Request) -> RequestId {
+        let partition = self.image.partition(request.partition().unwrap()).unwrap();
+        let leader = partition.replica_on(partition.leader).unwrap();
+        let index = self.index_of(leader.broker, leader.core);
+        let id = RequestId(DIRECT_FLAG | self.insertions);
+        let input = Input::Engine(Event::Request { id, request });
+        self.schedule(after_us, Scheduled::Core(index, input));
+        id
+    }
+
+    fn new_ids(&self) -> impl FnMut() -> [u8; 16] + use<> {
+        let mut ids = (self.insertions << 16..).map(id);
+        move || ids.next().unwrap()
+    }
+
     pub fn drain_and_verify(&mut self) {
         self.is_producing = false;
         self.run_for(DRAIN_US + self.scenario.commit_window_us);
@@ -176,6 +258,7 @@ impl Cluster {
                     self.schedule(self.scenario.linger_us, Scheduled::Flush(producer));
                 }
                 Scheduled::Flush(_) => {}
+                Scheduled::Reply(id, result) => _ = self.replies.insert(id, result),
                 Scheduled::Response(connection, frame) => {
                     if let Some(next) = self.clients.on_response(connection, frame, self.now()) {
                         self.send_request(next);
@@ -186,7 +269,7 @@ impl Cluster {
         self.now_us = end_us;
     }
 
-    fn now(&self) -> Now {
+    pub fn now(&self) -> Now {
         Now::new(Monotonic(self.now_us), Wall(EPOCH_MS + self.now_us / 1_000))
     }
 
@@ -230,7 +313,7 @@ impl Cluster {
     }
 
     fn perform(&mut self, index: usize, output: Output) {
-        let counts = &mut self.cores[index].counts;
+        let MeteredCore { counts, disk, .. } = &mut self.cores[index];
         match output {
             Output::Disk(IssuedRequest {
                 operation, request, ..
@@ -238,18 +321,23 @@ impl Cluster {
                 let bytes = request.device_bytes();
                 counts.disk_writes += u64::from(bytes > 0);
                 counts.disk_bytes += bytes;
-                let (after_us, reply) = match request {
-                    DiskRequest::Yield { .. } => (0, DiskReply::Done),
-                    DiskRequest::List { .. } => (DISK_US, DiskReply::Files(None)),
-                    // Only the last block of an idle log is read, whose contents do not matter.
-                    DiskRequest::Read { length_bytes, .. } => {
-                        (DISK_US, DiskReply::Bytes(vec![0; length_bytes].into()))
-                    }
-                    _ => (DISK_US, DiskReply::Done),
+                let after_us = match request {
+                    DiskRequest::Yield { .. } => 0,
+                    _ => DISK_US,
                 };
+                if let DiskRequest::Read {
+                    position,
+                    length_bytes,
+                    ..
+                } = request
+                {
+                    let skipped = position.get() as usize % BLOCK_BYTES;
+                    counts.disk_read_bytes +=
+                        (skipped + length_bytes).next_multiple_of(BLOCK_BYTES) as u64;
+                }
                 let done = Event::Disk {
                     operation,
-                    result: Ok(reply),
+                    result: Ok(disk.perform(&request)),
                 };
                 self.schedule(after_us, Scheduled::Core(index, Input::Engine(done)));
             }
@@ -285,6 +373,23 @@ impl Cluster {
                 self.schedule(after_us, Scheduled::Core(index, Input::Timer(timer)));
             }
             Output::Propose(record) => self.commit(&record),
+            Output::Reply(id, result) => match self.calls.remove(&id) {
+                Some((caller, id)) => {
+                    let input = Input::Engine(Event::Response { id, result });
+                    self.schedule(0, Scheduled::Core(caller, input));
+                }
+                None => self.schedule(ONE_WAY_US, Scheduled::Reply(id, result)),
+            },
+            Output::Call(call, request) => {
+                let id = self.deliver(0, *request);
+                self.calls.insert(id, (index, call));
+            }
+            Output::CreateDeadLetterTopic(log) => {
+                let defaults = TopicDefaults::default();
+                let plan =
+                    create_dead_letter_topic(&self.image, log, &defaults, &mut self.new_ids());
+                plan.unwrap().iter().for_each(|record| self.commit(record));
+            }
         }
     }
 
@@ -309,7 +414,7 @@ fn id(number: u64) -> [u8; 16] {
 }
 
 /// The brokers, and the topic as the controller places it.
-fn initial_image(scenario: &Scenario) -> Image {
+fn initial_image(scenario: &Scenario, configs: Vec<(String, Option<String>)>) -> Image {
     let mut image = Image::new();
     for broker in (1..=scenario.brokers).map(BrokerId) {
         let start = BrokerStart {
@@ -327,7 +432,8 @@ fn initial_image(scenario: &Scenario) -> Image {
         tenant: DEFAULT_TENANT.to_owned(),
         name: TOPIC.to_owned(),
         partitions: scenario.partitions as i32,
-        replication_factor: ZONES as i16,
+        replication_factor: ZONES.min(scenario.brokers) as i16,
+        configs,
         ..TopicRequest::default()
     };
     let mut ids = (1..).map(id);

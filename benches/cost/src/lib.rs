@@ -6,16 +6,21 @@
 //!
 //! `core` stands in for the shard. Sockets, the reactor, quotas and the copy into a disk buffer are not part of the counts.
 //!
+//! A [`Situation`] instead counts what the delivery of a message to an ordered share group costs.
+//!
 //! Any error or lost record is a defect, and panics.
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 mod clients;
 mod cluster;
 mod core;
+mod delivery;
+mod disk;
 mod meter;
 mod report;
 
 use cluster::Cluster;
+pub use delivery::{DeliveryReport, SITUATIONS, Situation};
 use meter::Profile;
 pub use report::{Counts, Report};
 

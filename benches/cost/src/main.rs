@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::Parser;
-use corelog_cost::Scenario;
+use corelog_cost::{SITUATIONS, Scenario};
 
 /// Tells the process that it runs under callgrind.
 const PROFILED_VARIABLE: &str = "CORELOG_COST_PROFILED";
@@ -18,6 +18,9 @@ struct Arguments {
     /// Print a table for all cluster shapes, rates, partition counts and producer counts of the target load.
     #[arg(long, conflicts_with_all = ["brokers", "cores", "rate", "partitions", "producers"])]
     target: bool,
+    /// Print what an ordered share group costs in each situation, with --records messages.
+    #[arg(long, conflicts_with_all = ["target", "callgrind"])]
+    delivery: bool,
     /// Also count instructions with callgrind. The profile of all cores is left in FILE.1, and that of the busiest in FILE.2.
     #[arg(long, value_name = "FILE", conflicts_with = "target")]
     callgrind: Option<PathBuf>,
@@ -27,6 +30,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let Arguments {
         scenario,
         target,
+        delivery,
         callgrind,
     } = Arguments::parse();
     match callgrind {
@@ -35,6 +39,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
         Some(file) => run_under_callgrind(&file)?,
         None if target => print_target_table(&scenario),
+        None if delivery => print_delivery_table(scenario.records),
         None => println!("{}", scenario.run()),
     }
     Ok(())
@@ -84,6 +89,17 @@ fn instructions(file: &Path, dump: u32) -> Result<u64, Box<dyn Error>> {
     Ok(totals
         .ok_or_else(|| format!("{path} has no totals"))?
         .parse()?)
+}
+
+fn print_delivery_table(messages: u64) {
+    println!("| situation | bytes read | bytes written | round trips |\n| --- | --- | --- | --- |");
+    for situation in SITUATIONS {
+        let report = situation.run(messages);
+        println!(
+            "| {} | {:.2} | {:.2} | {:.3} |",
+            situation.name, report.read, report.written, report.round_trips
+        );
+    }
 }
 
 fn print_target_table(base: &Scenario) {

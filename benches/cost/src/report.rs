@@ -14,6 +14,8 @@ pub struct Counts {
     pub disk_writes: u64,
     /// The bytes of those requests, in whole blocks, and the growth of what the journal has yet to write to the segments.
     pub disk_bytes: u64,
+    /// The bytes that were read from a disk, in whole blocks.
+    pub disk_read_bytes: u64,
     /// Replication messages sent.
     pub peer_messages: u64,
     /// Messages sent to other cores of the same broker, including responses.
@@ -28,6 +30,7 @@ impl Counts {
     pub(crate) fn add(&mut self, other: &Self) {
         self.disk_writes += other.disk_writes;
         self.disk_bytes += other.disk_bytes;
+        self.disk_read_bytes += other.disk_read_bytes;
         self.peer_messages += other.peer_messages;
         self.core_messages += other.core_messages;
         self.wakeups += other.wakeups;

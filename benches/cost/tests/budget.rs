@@ -1,6 +1,6 @@
 //! Checks the counts of small clusters against a budget. Each partition has the load that it has at the target rate.
 
-use corelog_cost::{Report, Scenario};
+use corelog_cost::{Report, SITUATIONS, Scenario};
 
 const SMALL: Scenario = Scenario {
     brokers: 3,
@@ -104,5 +104,64 @@ fn target_load_meets_the_requirements() {
             };
             assert_requirements(&scenario.run());
         }
+    }
+}
+
+/// The most bytes read, bytes written and round trips of each of the [`SITUATIONS`]. Lower a row if a change improves it.
+const DELIVERY_BUDGETS: [[f64; 3]; SITUATIONS.len()] = [
+    [0.01, 1.39, 0.015], // healthy stream
+    [1.97, 1.10, 0.005], // one busy key
+    [1.97, 1.08, 0.005], // 10 keys
+    [2.30, 2.13, 0.047], // 10 keys, retries
+    [1.94, 1.11, 0.005], // 10 skewed keys
+    [2.29, 2.09, 0.042], // 10 skewed keys, retries
+    [1.11, 0.20, 0.005], // 1,000 keys
+    [1.33, 0.49, 0.021], // 1,000 keys, retries
+    [1.74, 1.03, 0.006], // 1,000 skewed keys
+    [1.90, 1.52, 0.032], // 1,000 skewed keys, retries
+    [1.11, 0.19, 0.005], // a million keys
+    [1.14, 0.25, 0.013], // a million keys, retries
+    [1.26, 0.49, 0.005], // a million skewed keys
+    [1.48, 0.77, 0.022], // a million skewed keys, retries
+    [1.24, 0.49, 0.006], // 1,000 keys, 1% poison
+    [1.50, 0.66, 0.006], // 1,000 keys, a killed worker
+    [2.34, 2.41, 0.005], // 10 keys, compressed
+    [1.45, 0.19, 0.015], // 3,000 slow keys
+];
+
+/// Three times the buffers for pending messages.
+const DELIVERED_MESSAGES: u64 = 36_000;
+
+/// Runs every other situation, so that two tests share the work.
+fn assert_delivery_budgets(first: usize) {
+    let rows = SITUATIONS.iter().zip(DELIVERY_BUDGETS);
+    for (situation, [read, written, round_trips]) in rows.skip(first).step_by(2) {
+        let report = situation.run(DELIVERED_MESSAGES);
+        assert!(
+            report.read <= read && report.written <= written && report.round_trips <= round_trips,
+            "{}: {report:?}",
+            situation.name
+        );
+    }
+}
+
+#[test]
+fn even_situations_of_delivery_stay_within_their_budgets() {
+    assert_delivery_budgets(0);
+}
+
+#[test]
+fn odd_situations_of_delivery_stay_within_their_budgets() {
+    assert_delivery_budgets(1);
+}
+
+#[test]
+fn long_backlog_is_read_at_most_three_times() {
+    if std::env::var_os("CORELOG_LONG").is_none_or(|value| value != "1") {
+        return println!("skipped: backlogs of 500,000 messages (set CORELOG_LONG=1)");
+    }
+    for situation in SITUATIONS {
+        let report = situation.run(500_000);
+        assert!(report.read <= 3.0, "{}: {report:?}", situation.name);
     }
 }

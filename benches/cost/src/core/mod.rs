@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use bytes::{Buf, Bytes};
 use corelog_engine::catalog::Catalog;
 use corelog_engine::core_state::{CoreSettings, CoreState};
-use corelog_engine::effect::{Effect, Effects, Event};
-use corelog_engine::ids::{BrokerId, CoreIndex, PartitionId, TenantId};
+use corelog_engine::effect::{CallId, Effect, Effects, Event};
+use corelog_engine::ids::{BrokerId, CoreIndex, PartitionId, TenantId, TopicId};
 use corelog_engine::intake::{Arrival, Decision, Intake, WindowId};
 use corelog_engine::invariants::CheckSchedule;
 use corelog_engine::log::IssuedRequest;
@@ -29,6 +29,8 @@ use crate::clients::{Connection, Frame};
 
 /// The id of a read has the index of its sender's core above this bit, and that of the consumer below it.
 const CORE_SHIFT: u32 = 32;
+/// Marks the id of a request that bypasses the Kafka codec.
+pub const DIRECT_FLAG: u64 = 1 << 62;
 /// The shortest sleep of the shard's timer, in microseconds.
 const TICK_US_MIN: u64 = 100;
 
@@ -56,6 +58,10 @@ pub enum Output {
     Response(Connection, EncodedBytes),
     Timer(Monotonic, Timer),
     Propose(MetadataRecord),
+    /// The response to a request with the [`DIRECT_FLAG`].
+    Reply(RequestId, RequestResult),
+    Call(CallId, Box<Request>),
+    CreateDeadLetterTopic(TopicId),
 }
 
 /// A message between the cores of a broker.
@@ -298,6 +304,11 @@ impl Core {
                     self.send(recipient.core, Message::Published(recipient, results), out);
                 }
             }
+            Effect::Reply { id, response } if id.0 & DIRECT_FLAG != 0 => {
+                out.push(Output::Reply(id, response))
+            }
+            Effect::Call { id, request, .. } => out.push(Output::Call(id, request)),
+            Effect::CreateDeadLetterTopic(log) => out.push(Output::CreateDeadLetterTopic(log)),
             Effect::Reply { id, response } => {
                 let sender = CoreIndex((id.0 >> CORE_SHIFT) as u16);
                 self.send(sender, Message::Fetched(id, self.index, response), out);
