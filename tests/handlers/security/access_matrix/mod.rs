@@ -433,6 +433,10 @@ fn state(secured: &Secured) -> Value {
                 fields.retain(|name, _| {
                     ![
                         "lag_ms",
+                        // These estimates change when a group without workers reads ahead.
+                        "lag_bytes",
+                        "ready",
+                        "ready_records",
                         "net_records_per_s",
                         "replicas",
                         "leader_epoch",
