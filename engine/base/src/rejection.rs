@@ -304,7 +304,7 @@ rejections! {
     /// The operation belongs to the other type of group. Kafka reports this as GROUP_ID_NOT_FOUND.
     WrongGroupType, 69, 409, "wrong_group_type", Never, "a group is either a consumer group or a share group, and this request is for the other type; use another group id";
     /// No failed message blocks the key or partition.
-    NotPaused, 42, 409, "not_paused", Never, "no failed or delayed message blocks this key or partition; list the paused keys";
+    NotPaused, 42, 409, "not_paused", Never, "no failed or delayed message blocks this key or partition; list the paused keys, or name the offset of a delayed message";
     /// The group has no redrive with this id.
     UnknownRedrive, 42, 404, "unknown_redrive", Never, "no such redrive; list the group's redrives";
     /// The message to skip is being processed.

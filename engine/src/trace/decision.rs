@@ -163,7 +163,9 @@ impl Case<'_> {
             return behind_message(blocker, contract);
         }
         if let Some(due_ms) = due_ms.filter(|due_ms| *due_ms > self.now_ms) {
-            return Verdict::new(State::Delayed, "Its producer has delayed it.").until(due_ms);
+            return Verdict::new(State::Delayed, "Its producer has delayed it.")
+                .until(due_ms)
+                .with_remedy(Remedy::SkipPartition(self.offset));
         }
         match inspection.stall {
             // Delivery continues until the waiting dead letters reach their limit.
@@ -213,7 +215,7 @@ impl Case<'_> {
                 return Verdict::new(State::Unknown, detail);
             }
             Some(dead_letter) if is_ordered && pauses => {
-                let detail = "It was dead-lettered, and a skip or an offset reset ended the pause.";
+                let detail = "It was dead-lettered, and later messages no longer wait for it: after a skip, an offset reset or under corelog.after_last_attempt=continue.";
                 let verdict = Verdict::new(State::Skipped, detail);
                 return offer_redrive(verdict, dead_letter, Remedy::RedriveToShadow(self.offset));
             }

@@ -188,7 +188,7 @@ pub enum Remedy {
     RedriveToShadow(Offset),
     /// Give up this message, which blocks the key of the traced one.
     SkipKey(Offset),
-    /// Give up this message, which blocks the partition.
+    /// Give up this message, which blocks the partition or is delayed.
     SkipPartition(Offset),
     /// Trace another message.
     Trace(SourcePosition),

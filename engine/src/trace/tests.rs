@@ -114,7 +114,9 @@ fn only_share_groups_delay_a_message() {
     ];
     stories[0].subject.deliver_at_ms = Some(2_000);
     for story in stories {
-        assert_eq!(story.expect(State::Delayed, &[]).until_ms, Some(2_000));
+        let cancel = Remedy::SkipPartition(story.subject.position.offset);
+        let verdict = story.expect(State::Delayed, &[cancel]);
+        assert_eq!(verdict.until_ms, Some(2_000));
     }
     let mut story = consumer(None);
     story.subject.deliver_at_ms = Some(2_000);
