@@ -285,7 +285,9 @@ fn explain_problem(problem: &Problem) -> String {
             "`corelog transaction list --topic TOPIC` shows the open transactions"
         }
         "group_id_not_found" => "`corelog group list` shows the existing groups",
-        "not_paused" => "`corelog group paused` shows the paused keys, and `corelog trace` the offsets of a key",
+        "not_paused" => {
+            "`corelog group paused` shows the paused keys, and `corelog trace` the offsets of a key"
+        }
         "non_empty_group" if !message.contains("stop them first") => {
             "stop its consumers first, and let their leases expire"
         }

@@ -1,6 +1,8 @@
 //! Followers that have reached the reserve of their disks.
 
-use super::cluster::{Cluster, log_of, orders};
+use alloc::vec::Vec;
+
+use super::cluster::{Cluster, log_of, orders, publish};
 use crate::disk::DiskLevel;
 use crate::effect::Event;
 use crate::limits::REPLICA_LAG_MS_MAX;
@@ -68,4 +70,25 @@ fn publishes_are_rejected_while_a_commit_needs_a_full_follower() {
         cluster.advance_ms(2_000);
         cluster.publish(1, 1).unwrap();
     }
+}
+
+#[test]
+fn delayed_report_of_a_full_disk_does_not_reject_publishes() {
+    let mut cluster = Cluster::new();
+    set_level(&mut cluster, 3, DiskLevel::Full);
+    cluster.send(1, publish(orders(), 0));
+    let mut delayed = Vec::new();
+    while cluster.complete_one() || cluster.deliver_one() {
+        let responses = cluster.messages.iter().filter(|(from, ..)| *from == 3);
+        delayed.extend(responses.map(|(.., message)| message.clone()));
+    }
+    assert!(!delayed.is_empty());
+    set_level(&mut cluster, 3, DiskLevel::Normal);
+    cluster.advance_ms(5_000);
+    cluster.kill(2);
+    cluster.advance_ms(2 * REPLICA_LAG_MS_MAX);
+    for message in delayed {
+        cluster.step(1, Event::Peer(message));
+    }
+    cluster.publish(1, 1).unwrap();
 }

@@ -428,10 +428,10 @@ impl FollowerProgress {
 
     /// Handles an acknowledgment in the leader's epoch.
     pub fn on_acknowledge(&mut self, ack: &Acknowledge, epoch: LeaderEpoch, now: Monotonic) {
+        self.record_space(ack.lacks_space, ack.sent_at);
         self.record_response(ack.sent_at, now);
         self.record_confirmation(ack.sent_at, ack.end);
         self.has_consumers = ack.has_consumers;
-        self.lacks_space = ack.lacks_space;
         // Responses can be reordered. Only one to a message sent after the acknowledgment can prove a loss.
         let is_after = ack.sent_at > self.acknowledged_after;
         let expected_epoch = if holds(Rule::AcknowledgementOfEpoch) {
@@ -470,8 +470,8 @@ impl FollowerProgress {
         history_start: Offset,
         now: Monotonic,
     ) {
+        self.record_space(divergence.lacks_space, divergence.sent_at);
         self.record_response(divergence.sent_at, now);
-        self.lacks_space = divergence.lacks_space;
         // After one lost append, the follower rejects all later ones in flight. Only the first rejection may rewind the
         // position, or the same batches would be resent for each.
         if divergence.sent_at < self.stale_before
@@ -574,6 +574,13 @@ impl FollowerProgress {
     }
 
     /// Records contact as of the request's send time, which is on the leader's clock.
+    /// Ignores a delayed response, because a follower that has quiesced since would never correct it.
+    fn record_space(&mut self, lacks_space: bool, sent_at: Monotonic) {
+        if Some(sent_at) >= self.last_contact {
+            self.lacks_space = lacks_space;
+        }
+    }
+
     fn record_response(&mut self, sent_at: Monotonic, now: Monotonic) {
         self.path.on_response(sent_at, now);
         self.probes = 0;
