@@ -350,8 +350,15 @@ impl World {
                 // cached.
                 let may_be_unreadable =
                     is_corrupted || replica.log().durable_end().get() < high_watermark;
+                // The leader's log start offset can be inside a batch that no replica has shown as committed yet.
+                let is_inside_batch = || {
+                    let stored = log_inspection::on_disk(disk, partition, from);
+                    stored
+                        .iter()
+                        .any(|batch| batch.base < end && end < batch.end)
+                };
                 ensure(
-                    may_be_unreadable,
+                    may_be_unreadable || is_inside_batch(),
                     "a replica has all batches below its high watermark",
                     || format!("{partition} on broker {id}: {from} to {high_watermark}"),
                 )?;
