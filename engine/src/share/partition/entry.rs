@@ -246,7 +246,7 @@ pub(super) struct Lease {
     /// The [`crate::share::History::response_limit`] of the messages if the lease expires.
     #[n(8)]
     pub response_limit: Option<NonZeroU16>,
-    /// Whether it was granted during an outage, so that a reported failure does not use an attempt.
+    /// Whether it was granted during an outage, so that a transient failure or an expiry does not use an attempt.
     #[n(9)]
     pub is_probe: bool,
     /// Each leader has its own clock.
@@ -272,7 +272,7 @@ impl FailedDelivery {
 
     /// Whether an outage has probably caused the failure.
     pub fn is_excused(&self) -> bool {
-        self.failure.class == ErrorClass::Transient && self.lease.is_probe
+        self.failure.class != ErrorClass::Permanent && self.lease.is_probe
     }
 }
 

@@ -120,7 +120,7 @@ fn park(
     } else {
         None
     };
-    if delivery.is_shared_expiry() {
+    if delivery.is_shared_expiry() && !delivery.is_excused() {
         let earlier = history.shared_expiries.map_or(0, NonZeroU8::get);
         history.shared_expiries = NonZeroU8::new(earlier.saturating_add(1));
     }
@@ -191,11 +191,11 @@ fn retry_time(message: &Message, delivery: &FailedDelivery, cx: &ShareContext) -
     };
     let is_retried = match failure.class {
         ErrorClass::Permanent => false,
+        _ if delivery.is_excused() => true,
         // Another message may have crashed the worker. The next attempt has fewer companions.
         ErrorClass::LeaseExpired if delivery.lease.is_shared => true,
         // The message crashes workers by itself, so it has probably caused its earlier expiries too.
         ErrorClass::LeaseExpired => is_within_limits(history.attempts_used()),
-        ErrorClass::Transient if delivery.is_excused() => true,
         ErrorClass::Transient => is_within_limits(history.own_failures()),
     };
     is_retried.then_some(due_ms)

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use super::Budget;
 use super::copies::Copies;
 use super::entry::{
-    Entry, FailedDelivery, KeyHash, Lease, Phase, Run, SettledRange, SettlementKind,
+    Entry, FailedDelivery, KeyHash, Lease, Phase, Reason, Run, SettledRange, SettlementKind,
 };
 use super::state::State;
 use super::window::LeasedRun;
@@ -123,8 +123,7 @@ impl Held {
             }
             Outcome::Nack(failure) => {
                 state.progress.totals.nacked += u64::from(count);
-                // A worker that chooses the delay handles the cause itself.
-                if failure.class == ErrorClass::Transient && failure.delay_ms.is_none() {
+                if suggests_outage(failure) {
                     state.outage.on_failed(first..self.run.end(first), cx);
                 }
                 let error = prefix(&failure.error, ERROR_BYTES_MAX).into();
@@ -202,6 +201,9 @@ fn settle(
         // it never reports them as stale or already settled.
         state.write(Entry::Progress(state.progress.clone()));
     }
+    if held.is_err() {
+        note_late_failure(settlement, state, cx);
+    }
     let mut held = held?;
     if let Outcome::Extend(duration_ms) = settlement.outcome {
         held.iter_mut()
@@ -233,6 +235,24 @@ fn settle(
     } else {
         Settled::Applied
     })
+}
+
+/// A worker whose calls time out reports its failures after their leases have expired. They are signs of an outage all the same.
+fn note_late_failure(settlement: &Settlement, state: &mut State, cx: &ShareContext) {
+    let first = settlement.first.0;
+    let parked = state.parked.get(first);
+    let has_failed = parked.is_some_and(|row| row.reason == Reason::Retry);
+    if let Outcome::Nack(failure) = &settlement.outcome
+        && suggests_outage(failure)
+        && has_failed
+    {
+        state.outage.on_failed(first..first + 1, cx);
+    }
+}
+
+/// A worker that chooses the delay handles the cause itself.
+fn suggests_outage(failure: &Failure) -> bool {
+    failure.class == ErrorClass::Transient && failure.delay_ms.is_none()
 }
 
 /// Adds `part` to the recent settlements. Adjacent parts from offset `start` share one entry.

@@ -62,3 +62,18 @@ fn few_bad_messages_and_partial_failures_are_no_outage() {
     work(&mut world, 10, 5);
     assert_eq!(world.status().paused_keys, 5);
 }
+
+#[test]
+fn failures_after_the_end_of_their_leases_are_an_outage_too() {
+    let mut world = with_keys(30);
+    for _ in 0..OUTAGE_MS_MAX / LEASE_MS / 3 {
+        let held = world.fetch(100);
+        world.sleep(LEASE_MS);
+        world.submit(held.iter().map(|late| late.settlement(release())).collect());
+        world.sleep(LEASE_MS);
+    }
+    let status = world.status();
+    assert_eq!((status.stall, status.paused_keys), (Some(Stall::Outage), 0));
+    work(&mut world, 60, 0);
+    assert_eq!(world.status().totals.acked, 30);
+}
