@@ -535,6 +535,8 @@ impl Partitions {
             moving.on_disk(operation, result.is_ok(), replica, cx);
         }
         let progress = replica.store.on_disk(operation, result, cx);
+        // The rebuild of an index can shorten a segment without any progress.
+        self.activity.review(replica, cx.env);
         self.preallocation[replica.store.drive.get()].update(&mut replica.store.log);
         Some((id, progress))
     }
