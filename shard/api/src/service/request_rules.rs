@@ -6,7 +6,7 @@ use corelog_engine::objects::{self, ObjectAction};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Commit, GroupRequest, Publish, Request};
 use corelog_engine::share::{self, ShareAction};
-use corelog_engine::tenant::{Action, GroupAccess, TopicAccess, TransactionAccess};
+use corelog_engine::tenant::{Action, GroupAccess, Principal, TopicAccess, TransactionAccess};
 use corelog_engine::transaction::{self, Marker, Outcome, TransactionRequest};
 use corelog_runtime::tenants::consume_budget;
 
@@ -200,7 +200,12 @@ impl Service {
             Access::Offsets => require(GroupAccess::Describe),
             Access::Member(heartbeat) => {
                 require(GroupAccess::Read)?;
-                if heartbeat.principal.as_ref() != Some(self.principal()) {
+                // An anonymous principal is forwarded without its address.
+                let is_sender = |named: &Principal| match named.version {
+                    Some(_) => named == self.principal(),
+                    None => self.principal().version.is_none(),
+                };
+                if !heartbeat.principal.as_ref().is_some_and(is_sender) {
                     return Err(Rejection::GroupAuthorizationFailed);
                 }
                 Ok(())

@@ -228,6 +228,19 @@ fn heartbeat_fixes_the_start_offset_and_checks_the_group_type() {
     );
 }
 
+/// A client therefore need not look for the coordinator when that moves.
+#[test]
+fn every_broker_accepts_the_heartbeats_of_a_member() {
+    let fixture = Fixture::zones();
+    members(&fixture, "jobs", "key");
+    let mut epoch = 0;
+    for broker in &fixture.cluster.brokers {
+        let response = Member::new(broker.kafka().unwrap(), "jobs").heartbeat(epoch);
+        assert_eq!(response.error_code, ErrorCode::NONE);
+        epoch = response.member_epoch;
+    }
+}
+
 #[test]
 fn each_receipt_has_its_own_result() {
     let fixture = Fixture::standalone();

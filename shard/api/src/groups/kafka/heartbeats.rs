@@ -20,9 +20,11 @@ use corelog_wire::{
 
 use super::new_member_id;
 use crate::kafka::call::{Call, Pending};
+use crate::service::{Routing, Service};
 
 fn send(
     call: &Call,
+    service: &Service,
     group: &str,
     client_id: &str,
     heartbeat: Result<MemberHeartbeat, Rejection>,
@@ -30,7 +32,7 @@ fn send(
     let sent = heartbeat.map(|mut heartbeat| {
         heartbeat.client_id = client_id.to_owned();
         heartbeat.client_host = format!("/{}", call.peer.ip());
-        call.service.groups().call(group, heartbeat)
+        service.groups().call(group, heartbeat)
     });
     async move { sent?.await }
 }
@@ -49,6 +51,7 @@ pub(crate) fn consumer(
     }
     let sent = send(
         &call,
+        &call.service,
         &request.group_id,
         client_id,
         consumer_heartbeat(&request),
@@ -64,7 +67,11 @@ pub(crate) fn share(call: Call, client_id: &str, request: ShareGroupHeartbeatReq
     let group = request.group_id.clone();
     let member_id = request.member_id.clone();
     let subscribes = !request.skip_subscribe;
-    let sent = send(&call, &group, client_id, share_heartbeat(request));
+    // A former coordinator forwards the heartbeat. After NOT_COORDINATOR, librdkafka would refresh its metadata and discard the
+    // acknowledgments of running jobs whose partitions have moved too.
+    let forwarding = call.service.with_routing(Routing::Cluster);
+    let heartbeat = share_heartbeat(request);
+    let sent = send(&call, &forwarding, &group, client_id, heartbeat);
     let service = call.service.clone();
     let result = async move {
         let status = sent.await?;
