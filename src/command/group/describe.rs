@@ -107,7 +107,12 @@ fn format_lag(group: &Group<'_>) -> String {
     match (group.net_records_per_s, group.catch_up_ms) {
         (Some(rate), Some(time_ms @ 1..)) => {
             let time = format_duration_ms(time_ms);
-            text += &format!("; catches up in {time} at {rate:.1} records/s");
+            let rate = if rate >= 1.0 {
+                format!("{rate:.1} records/s")
+            } else {
+                format!("{:.1} records/min", 60.0 * rate)
+            };
+            text += &format!("; catches up in {time} at {rate}");
         }
         (Some(_), _) => text += "; not catching up",
         (None, _) => {}
