@@ -1,11 +1,11 @@
 //! Backs off while nearly all messages fail, which usually means that a system behind the workers is down.
 //!
-//! The partition then leases only a few messages at intervals. These *probes* do not use up attempts. A probe that succeeds
-//! ends the outage. Every other probe takes the newest messages, so that a run of bad ones does not hide the healthy keys behind
+//! The partition then leases only a few messages at intervals. These *probes* do not use up attempts. Retries that succeed
+//! end the outage. Every other probe takes the newest messages, so that a run of bad ones does not hide the healthy keys behind
 //! it. After `corelog.outage.max.ms`, delivery resumes and attempts count again until a message succeeds.
 //!
 //! A partition with too few failing messages to tell *surveys* the other partitions of the subscription, one after another, until
-//! their failures together suffice or one of them has a recent success.
+//! their failures together suffice or one of them has recent successes.
 //!
 //! Nothing here is stored. A new leader notices the outage again, which costs some messages one attempt.
 
@@ -25,8 +25,11 @@ pub(super) const PROBE_MESSAGES: u32 = 4;
 /// One acknowledgment outweighs this many failures.
 const FAILURES_PER_SUCCESS: u64 = 10;
 
-/// An acknowledgment also outweighs the failures of this long afterward, in milliseconds. A worker may report the successes
-/// of a fetch before its failures.
+/// The most failures that are remembered, as a multiple of those that begin an outage.
+const FAILING_MULTIPLE_MAX: usize = 50;
+
+/// An acknowledgment also outweighs the failures of this long afterward, in milliseconds, with a weight that fades. A worker
+/// may report the successes of a fetch before its failures.
 const CREDIT_MS: u64 = 2_000;
 const CREDIT_MAX: u64 = 10_000;
 
@@ -125,10 +128,8 @@ impl Outage {
         }
         let outweighed = self.credit.min(offsets.end - offsets.start);
         self.credit -= outweighed;
-        let room = cx
-            .settings
-            .outage_failures
-            .saturating_sub(self.failing.len());
+        let failing_max = cx.settings.outage_failures * FAILING_MULTIPLE_MAX;
+        let room = failing_max.saturating_sub(self.failing.len());
         self.failing
             .extend((offsets.start + outweighed..offsets.end).take(room));
         self.has_new_failures = true;
@@ -148,24 +149,43 @@ impl Outage {
         }
     }
 
-    pub fn on_acknowledged(&mut self, count: u32, now: Monotonic) {
-        let mut weight = u64::from(count) * FAILURES_PER_SUCCESS;
+    /// Records the success of `count` messages. `is_retry` says whether they have been delivered before.
+    pub fn on_acknowledged(&mut self, count: u32, is_retry: bool, now: Monotonic) {
+        let count = u64::from(count);
+        let mut weight = match self.phase {
+            Phase::Probing { .. } if is_retry => {
+                count * FAILURES_PER_SUCCESS + self.failing.len() as u64 / 2
+            }
+            // Some messages, such as heartbeats, do not need the system that is down.
+            Phase::Probing { .. } => count,
+            Phase::Healthy | Phase::Exhausted => count * FAILURES_PER_SUCCESS,
+        };
         while weight > 0 && self.failing.pop_first().is_some() {
             weight -= 1;
         }
-        self.credit = (self.credit + weight).min(CREDIT_MAX);
+        self.credit = (self.faded_credit(now) + weight).min(CREDIT_MAX);
         self.credit_until = now.plus_ms(CREDIT_MS);
         match &mut self.phase {
-            Phase::Probing { next_probe_at, .. } if !self.failing.is_empty() => {
-                *next_probe_at = now
+            Phase::Probing {
+                next_probe_at,
+                probes,
+                ..
+            } if !self.failing.is_empty() => {
+                *next_probe_at = now;
+                *probes = 0;
             }
             phase => *phase = Phase::Healthy,
         }
     }
 
+    fn faded_credit(&self, now: Monotonic) -> u64 {
+        self.credit * self.credit_until.ms_since(now) / CREDIT_MS
+    }
+
     /// The response to [`ShareAction::CountFailing`].
     pub fn count(&self, has_failures: bool, cx: &ShareContext) -> Option<u32> {
-        let has_successes = self.credit > 0 && cx.now.monotonic < self.credit_until;
+        let has_successes =
+            self.faded_credit(cx.now.monotonic) >= cx.settings.outage_failures as u64;
         let failing = if has_failures { self.failing.len() } else { 0 };
         (!has_successes).then_some(failing as u32)
     }

@@ -111,7 +111,10 @@ impl Held {
         match outcome {
             Outcome::Ack => {
                 state.progress.totals.acked += u64::from(count);
-                state.outage.on_acknowledged(count, cx.now.monotonic);
+                let is_retry = self.lease.attempt > 1;
+                state
+                    .outage
+                    .on_acknowledged(count, is_retry, cx.now.monotonic);
                 if state.expired_runs.get(&self.run.key) == Some(&first) {
                     state.expired_runs.remove(&self.run.key);
                 }

@@ -77,3 +77,20 @@ fn failures_after_the_end_of_their_leases_are_an_outage_too() {
     work(&mut world, 60, 0);
     assert_eq!(world.status().totals.acked, 30);
 }
+
+#[test]
+fn trickle_of_successes_does_not_hide_an_outage() {
+    for seconds_between in [1, 5] {
+        let mut world = with_keys(100);
+        for _ in 0..300 / seconds_between {
+            world.publish_delayed([("heartbeat".to_string(), 0)]);
+            work(&mut world, seconds_between, 100);
+        }
+        let status = world.status();
+        assert_eq!((status.stall, status.paused_keys), (Some(Stall::Outage), 0));
+        work(&mut world, 30, 0);
+        let status = world.status();
+        let published = 100 + 300 / seconds_between;
+        assert_eq!((status.stall, status.totals.acked), (None, published));
+    }
+}
