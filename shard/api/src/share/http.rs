@@ -546,7 +546,7 @@ async fn find_subscription(
         }
         None => Err(
             Problem::rejected(Rejection::GroupIdNotFound).with_detail(format!(
-                "group {group} has not leased messages from topic {topic}"
+                "group {group} has never fetched from topic {topic}; start one of its workers first"
             )),
         ),
     }

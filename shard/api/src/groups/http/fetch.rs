@@ -60,7 +60,9 @@ pub(crate) async fn fetch(
     }
     // A fetch with positions may not involve the coordinator, which checks the type otherwise.
     if share::http::is_share_group(&context.service, group) {
-        return Err(Rejection::WrongGroupType.into());
+        return Err(Problem::rejected(Rejection::WrongGroupType).with_detail(format!(
+            "group {group} is a share group; add lease_ms to lease its messages, or use another group id"
+        )));
     }
     let mut wait_until = context.shard.now().monotonic.plus_ms(request.wait_ms);
     let mut assignment = Assignment::new();
