@@ -1,5 +1,6 @@
 """Local brokers, and a control run without a broker, for keyed.py and delivery.py."""
 
+import base64
 import contextlib
 import json
 import mmap
@@ -9,10 +10,12 @@ import re
 import select
 import shutil
 import signal
+import ssl
 import subprocess
 import sys
 import tempfile
 import time
+import tomllib
 import urllib.request
 
 from processes import free_ports, start, terminate_all
@@ -43,6 +46,12 @@ class Corelog(contextlib.AbstractContextManager):
         has_output, _, _ = select.select([self.process.stdout], [], [], START_TIMEOUT_S)
         if not has_output or not self.process.stdout.readline():
             sys.exit(f"the broker did not start; see {log}")
+        # The options of the load generator that it needs to connect.
+        self.security = {}
+        if "--secure" in settings:
+            profile = tomllib.loads((self.data / "admin.toml").read_text())
+            self.security = dict(ca_file=profile["ca_file"], user=profile["user"])
+            os.environ["CORELOG_PASSWORD"] = profile["password"]
 
     def __exit__(self, *_):
         self.stop()
@@ -66,10 +75,19 @@ class Corelog(contextlib.AbstractContextManager):
         status = pathlib.Path(f"/proc/{self.process.pid}/status").read_text()
         return int(re.search(rf"{field}:\s+(\d+)", status)[1]) * 1024 / 1e6
 
+    def metric_lines(self):
+        """Returns the lines of the metrics pages of all brokers."""
+        scheme, context, headers = "http", None, {}
+        if self.security:
+            credentials = base64.b64encode(f"{self.security['user']}:{os.environ['CORELOG_PASSWORD']}".encode())
+            scheme, context = "https", ssl.create_default_context(cafile=self.security["ca_file"])
+            headers = {"authorization": f"Basic {credentials.decode()}"}
+        requests = [urllib.request.Request(f"{scheme}://127.0.0.1:{port}/metrics", headers=headers) for port in self.http_ports]
+        return "".join(urllib.request.urlopen(request, context=context).read().decode() for request in requests).splitlines()
+
     def totals(self, *metrics):
         """Returns the sum of each metric over all brokers and labels. It is zero if the build lacks the metric."""
-        pages = [urllib.request.urlopen(f"http://127.0.0.1:{port}/metrics").read().decode() for port in self.http_ports]
-        lines = "".join(pages).splitlines()
+        lines = self.metric_lines()
         return [sum(float(line.split()[-1]) for line in lines if line.startswith(metric + "{")) for metric in metrics]
 
     def call(self, path, **body):

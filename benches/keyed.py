@@ -1,8 +1,12 @@
 #!/usr/bin/env python3
-"""Measures keyed 1 KB messages over many partitions with franz-go, optionally beside an earlier build.
+"""Measures keyed 1 KB messages with franz-go, optionally beside an earlier build or a control.
 
     cargo build --release
-    benches/keyed.py --directory /var/tmp/corelog-keyed [--previous PROGRAM] [--only A,B,...]
+    benches/keyed.py --directory /var/tmp/corelog-keyed [--previous PROGRAM] [--control ADDRESSES] [--only slice,B,...]
+    benches/keyed.py --directory /var/tmp/corelog-keyed --only slice-group --seconds 600 --plots DIRECTORY
+
+The *slice* is the main benchmark: three single-core brokers that do one 24th of the work of the target cluster. A *control* is any
+running Kafka endpoint with three replicas on this machine. It must have a topic `pN` with N partitions for each row, and gets no consumers.
 
 Every row starts `corelog dev --zones 3`, or one broker with `--standalone`, on empty directories. It measures from the
 first record of a new topic.
@@ -10,13 +14,15 @@ CPU time and bytes written are per replica. The disk counters cover the whole de
 written are counted from the topic's creation to the brokers' shutdown, so they include deferred writes.
 
 Prints Markdown tables and exits with status 1 if a target is missed. Takes about ten minutes per build, and needs Go
-and 10 GB of disk space.
+and 10 GB of disk space, or 40 GB for ten minutes of the slice.
 """
 
 import argparse
 import concurrent.futures
+import contextlib
 import os
 import pathlib
+import re
 import statistics
 import sys
 import time
@@ -24,13 +30,16 @@ import unittest.mock
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
 
+import timeline
 from fixtures import Corelog, durable_write_p99_us
-from processes import ROOT, emit, progress
+from processes import ROOT, emit, progress, run
 from targets import header, missed, row
-from workloads import RECORD_BYTES, STEADY_RATE, WORKLOADS, build_load, cpu_seconds, load, measure, options_of
+from workloads import RECORD_BYTES, WORKLOADS, build_load, cpu_seconds, load, measure, options_of
 
 ROWS = [*(name for name in WORKLOADS if name != "D-peak"), "create"]
-THIS, PREVIOUS = "this", "previous"
+THIS, PREVIOUS, CONTROL = "this", "previous", "control"
+# A segment of the slice rolls after two and a half minutes, and is deleted half a minute later.
+SLICE_RETENTION = "retention.ms=30000"
 # The brokers of the row `cores` have more cores than the machine, and a window that is slowed down like their load.
 MANY_CORES, SLOW_WINDOW = 8, {"CORELOG_COMMIT_WINDOW_US": "50000"}
 # What the cost benchmark counts, in the same way.
@@ -60,9 +69,25 @@ def idle_cpu_percent(pids):
 
 
 def start(name, program):
-    cores, environment = (MANY_CORES, SLOW_WINDOW) if name == "cores" else (1, {})
-    with unittest.mock.patch.dict(os.environ, environment):
-        return Corelog(program, ARGUMENTS.directory, zones=None if ARGUMENTS.standalone else BROKERS, cores=cores)
+    zones = None if ARGUMENTS.standalone else BROKERS
+    if name == "cores":
+        with unittest.mock.patch.dict(os.environ, SLOW_WINDOW):
+            return Corelog(program, ARGUMENTS.directory, zones=zones, cores=MANY_CORES)
+    secure = ["--secure"] if name == "slice-tls" else []
+    return Corelog(program, ARGUMENTS.directory, *secure, zones=zones, cores=1)
+
+
+def run_control(name):
+    options = {key: value for key, value in options_of(name).items() if key != "group"}
+    ports = [address.rpartition(":")[2] for address in ARGUMENTS.control.split(",")]
+    pids = {pid for port in ports for pid in re.findall(r"pid=(\d+)", run("ss", "-Hltnp", f"sport = :{port}"))}
+    if not pids:
+        sys.exit(f"no process listens on {ARGUMENTS.control}; start the control, or omit --control")
+    os.sync()
+    writes_before, bytes_before = disk_counters()
+    result = measure(ARGUMENTS.control, pids, BROKERS, ARGUMENTS.seconds, topic=f"p{options['partitions']}", **options)
+    writes, written = disk_counters()
+    return summarize(name, result, writes - writes_before, written - bytes_before)
 
 
 def run_row(name, program):
@@ -73,25 +98,33 @@ def run_row(name, program):
             return result | {"idle_cpu": idle_cpu_percent(corelog.pids())}
         options = options_of(name)
         _, bytes_before = disk_counters()
-        load(corelog.bootstrap, "create", partitions=options["partitions"])
+        settings = SLICE_RETENTION if name.startswith("slice-") else ""
+        load(corelog.bootstrap, "create", partitions=options["partitions"], settings=settings, **corelog.security)
         counters_before = corelog.totals(*COUNTERS)
         writes_before, _ = disk_counters()
-        with concurrent.futures.ThreadPoolExecutor(1) as pool:
-            control = ARGUMENTS.control and pool.submit(durable_write_p99_us, ARGUMENTS.directory, ARGUMENTS.seconds)
-            result = measure(corelog.bootstrap, corelog.pids(), BROKERS, ARGUMENTS.seconds, **options)
-        if control:
-            progress(f"{name}: ack p99 {result['ack_us']['p99'] / 1e3:.1f} ms, control p99 {control.result() / 1e3:.1f} ms")
+        recorder = timeline.Recorder(corelog, lambda: disk_counters()[1]) if ARGUMENTS.plots else contextlib.nullcontext()
+        with recorder, concurrent.futures.ThreadPoolExecutor(1) as pool:
+            probe = ARGUMENTS.probe_disk and pool.submit(durable_write_p99_us, ARGUMENTS.directory, ARGUMENTS.seconds)
+            result = measure(corelog.bootstrap, corelog.pids(), BROKERS, ARGUMENTS.seconds, **options, **corelog.security)
+        if ARGUMENTS.plots:
+            result["series"] = recorder.series(result)
+        if probe:
+            progress(f"{name}: ack p99 {result['ack_us']['p99'] / 1e3:.1f} ms, p99 of the disk {probe.result() / 1e3:.1f} ms")
         writes = disk_counters()[0] - writes_before
         counts = [(after - before) / (max(1, result["acknowledged"]) * BROKERS) for before, after in zip(counters_before, corelog.totals(*COUNTERS))]
         corelog.stop()
         os.sync()
         written = disk_counters()[1] - bytes_before
+    return summarize(name, result, writes, written) | dict(zip(COUNTERS, counts))
+
+
+def summarize(name, result, writes, written):
     if result["errors"] or result.get("unseen_records"):
         progress(f"{name}: {result['errors']} records failed ({result['first_error']}), {result.get('unseen_records', 0)} were not consumed")
     latencies = {f"ack_{quantile}": result["ack_us"][quantile] / 1e3 for quantile in ("p50", "p99")}
     if result.get("round_trip_us"):
         latencies["round_trip_p99"] = result["round_trip_us"]["p99"] / 1e3
-    return result | latencies | dict(zip(COUNTERS, counts)) | {
+    return result | latencies | {
         "writes_per_s": writes / result["elapsed_s"],
         "amplification": written / (max(1, result["acknowledged"]) * RECORD_BYTES * BROKERS),
         "lost": result["errors"] + result.get("unseen_records", 0),
@@ -119,6 +152,15 @@ def print_row(name, build):
     emit(f"| {name}: {WORKLOADS[name][0]} | {build} | " + " | ".join(cells) + " |")
 
 
+def save_plot(name):
+    """Plots the last round."""
+    series = RESULTS[name, THIS][-1]["series"] | {"title": f"{name}: {WORKLOADS[name][0]}"}
+    if (name, CONTROL) in RESULTS:
+        series["control_ack_ms"] = timeline.ack_series(RESULTS[name, CONTROL][-1])
+    ARGUMENTS.plots.mkdir(parents=True, exist_ok=True)
+    timeline.save(series, ARGUMENTS.plots / f"{name}.json")
+
+
 def print_targets():
     def check(label, value, reference=1, at_least=None, at_most=None):
         if value is not None and reference:
@@ -126,13 +168,15 @@ def print_targets():
             row(label, f"{value:,.2f}", target=f"at least {at_least:.3g}" if at_most is None else f"at most {at_most:.3g}",
                 is_met=value >= at_least if at_most is None else value <= at_most)
 
-    def against_previous(label, name, field, **bound):
-        check(f"{name}: {label}, this / previous build", median(name, THIS, field), median(name, PREVIOUS, field), **bound)
+    def against(build, label, name, field, **bound):
+        check(f"{name}: {label}, this / {build}", median(name, THIS, field), median(name, build, field), **bound)
 
     header("check", "measured")
-    for name, base, share in (("B", "A", 0.7), ("B-partitions", "A", 0.5), ("B-producers", "B", 0.6)):
-        check(f"records/s, {name} / {base}", median(name, THIS, "records_per_s"), median(base, THIS, "records_per_s"), at_least=share)
-    check("ack p99, D-group / D", median("D-group", THIS, "ack_p99"), median("D", THIS, "ack_p99"), at_most=1.25)
+    for name, cpu, p99 in (("slice", 1.5, 1.5), ("D", 2, 2)):
+        against(CONTROL, "CPU per record", name, "cpu_per_record", at_most=cpu)
+        against(CONTROL, "ack p99", name, "ack_p99", at_most=p99)
+    against(CONTROL, "ack p99", "slice-group", "ack_p99", at_most=2)
+    against(CONTROL, "records/s", "B", "records_per_s", at_least=0.65)
     check("new-topic: records/s, achieved / scheduled", median("new-topic", THIS, "records_per_s"), options_of("new-topic")["rate"], at_least=0.98)
     check("create: % of a CPU per idle broker", median("create", THIS, "idle_cpu"), at_most=2)
     check("cores: bytes written per byte", median("cores", THIS, "amplification"), at_most=1.5)
@@ -140,15 +184,12 @@ def print_targets():
     check("cores: the brokers' writes per 100 records", writes, 0.01, at_most=10)
     check("cores: the brokers' bytes per byte", written, RECORD_BYTES, at_most=1.5)
     check("cores: peer messages per 100 records", messages, 0.01, at_most=20)
-    for name in ("C", "D", "D-group"):
+    for name in ("slice", "slice-group", "slice-tls", "C", "D", "D-group"):
         check(f"{name}: ack p99, ms", median(name, THIS, "ack_p99"), at_most=50)
-        check(f"{name}: records/s, achieved / scheduled", median(name, THIS, "records_per_s"), STEADY_RATE, at_least=0.98)
-    for name in "ABCD":
-        check(f"{name}: bytes written per byte", median(name, THIS, "amplification"), at_most=2.2)
-    against_previous("CPU per record", "D", "cpu_per_record", at_most=1 / 2)
+        check(f"{name}: records/s, achieved / scheduled", median(name, THIS, "records_per_s"), options_of(name)["rate"], at_least=0.98)
     # "No regression" allows for 5% of noise.
-    against_previous("records/s", "A", "records_per_s", at_least=0.95)
-    against_previous("ack p50", "single", "ack_p50", at_most=1.05)
+    against(PREVIOUS, "records/s", "A", "records_per_s", at_least=0.95)
+    against(PREVIOUS, "ack p50", "single", "ack_p50", at_most=1.05)
     lost = sum(result.get("lost", 0) for (_, build), results in RESULTS.items() if build == THIS for result in results)
     row("records that failed or were not consumed", f"{lost:,}", target="0", is_met=not lost)
 
@@ -163,7 +204,9 @@ if __name__ == "__main__":
     parser.add_argument("--seconds", type=int, default=20, help="duration of each measurement (default: 20)")
     parser.add_argument("--rounds", type=int, default=1, help="measurements per row and build, of which the median is shown")
     parser.add_argument("--partitions", type=int, default=10_000, help="partitions of the row `create` (default: 10,000)")
-    parser.add_argument("--control", action="store_true",
+    parser.add_argument("--control", metavar="ADDRESSES", help="the addresses of all brokers of a control, separated by commas")
+    parser.add_argument("--plots", type=pathlib.Path, metavar="DIRECTORY", help="plot the latency over time by stage; the sampling takes some CPU time")
+    parser.add_argument("--probe-disk", action="store_true",
                         help="also time 100 durable writes a second beside the brokers, which shows the disk's stalls but adds to its counters")
     ARGUMENTS = parser.parse_args()
     if unknown := set(ARGUMENTS.only) - {*WORKLOADS, *ROWS}:
@@ -171,17 +214,24 @@ if __name__ == "__main__":
     BROKERS = 1 if ARGUMENTS.standalone else 3
     ARGUMENTS.directory.mkdir(parents=True, exist_ok=True)
     build_load()
-    builds = [(build, program) for build, program in ((THIS, ARGUMENTS.corelog), (PREVIOUS, ARGUMENTS.previous)) if program]
+    runners = {THIS: lambda name: run_row(name, ARGUMENTS.corelog)}
+    if ARGUMENTS.previous:
+        runners[PREVIOUS] = lambda name: run_row(name, ARGUMENTS.previous)
+    if ARGUMENTS.control:
+        runners[CONTROL] = run_control
     RESULTS = {}
     emit("| workload | build | records/s | ack p50, ms | ack p99, ms | end-to-end p99, ms | CPU per record, µs (user + system) "
          "| disk writes/s | bytes written per byte | CPUs of the generator |\n|" + " --- |" * 10)
     for row_name in ARGUMENTS.only:
+        builds = [build for build in runners if build != CONTROL or row_name != "create"]
         for number in range(ARGUMENTS.rounds):
-            # The order alternates, so that a drift of the machine's speed favors neither build.
-            for build_name, build_program in builds[::-1 if number % 2 else 1]:
-                RESULTS.setdefault((row_name, build_name), []).append(run_row(row_name, build_program))
-        for build_name, _ in builds:
+            # The order alternates, so that a drift of the machine's speed favors no build.
+            for build_name in builds[::-1 if number % 2 else 1]:
+                RESULTS.setdefault((row_name, build_name), []).append(runners[build_name](row_name))
+        for build_name in builds:
             print_row(row_name, build_name)
+        if ARGUMENTS.plots and row_name != "create":
+            save_plot(row_name)
     print()
     print_targets()
     sys.exit(bool(missed))

@@ -24,10 +24,10 @@ def install():
         marker.write_text(requirements.read_text())
 
 
-def render(path):
-    """Draws the results in `path` with the interpreter that has Matplotlib."""
+def render(path, script=__file__):
+    """Lets `script` draw the results in `path`, with the interpreter that has Matplotlib."""
     install()
-    run(ENVIRONMENT / "bin/python", "-B", __file__, path)
+    run(ENVIRONMENT / "bin/python", "-B", script, path)
 
 
 def draw(results):
@@ -66,15 +66,19 @@ def draw(results):
     return figure
 
 
-if __name__ == "__main__":
+def main(draw_figure, script, usage):
     if len(sys.argv) != 2:
-        sys.exit(__doc__)
+        sys.exit(usage)
     source = pathlib.Path(sys.argv[1])
     if pathlib.Path(sys.prefix).resolve() != ENVIRONMENT.resolve():
-        render(source)
+        render(source, script)
     else:
         import matplotlib
 
         # Text stays text, which keeps the file small and searchable.
         matplotlib.rcParams["svg.fonttype"] = "none"
-        draw(json.loads(source.read_text())).savefig(source.with_suffix(".svg"))
+        draw_figure(json.loads(source.read_text())).savefig(source.with_suffix(".svg"))
+
+
+if __name__ == "__main__":
+    main(draw, __file__, __doc__)

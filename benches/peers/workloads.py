@@ -14,8 +14,14 @@ COMMON = dict(record_bytes=RECORD_BYTES, keys=100_000, linger_ms=5, buffered=20_
 STEADY_RATE = 10_000
 
 FEW, MANY = dict(partitions=12, producers=4), dict(partitions=128, producers=16)
+# What each core has to do if nine brokers of 8 cores take a million records a second in 128 partitions.
+SLICE = dict(partitions=6, producers=16, rate=42_000)
 # Name: (description, options of the load generator). A workload without a rate runs at full speed.
 WORKLOADS = {
+    "slice": (f"6 partitions, 16 producers, {SLICE['rate']:,} records/s", SLICE),
+    "slice-group": ("the slice with a consumer group and retention", SLICE | dict(group="readers")),
+    "slice-tls": ("as slice-group, with TLS and authentication", SLICE | dict(group="readers")),
+    "slice-peak": ("as slice-group, with a threefold peak", SLICE | dict(group="readers", peak=3)),
     "A": ("12 partitions, 4 producers, full speed", FEW),
     "B": ("128 partitions, 16 producers, full speed", MANY),
     "C": (f"as A, {STEADY_RATE:,} records/s", FEW | dict(rate=STEADY_RATE)),

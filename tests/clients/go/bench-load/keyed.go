@@ -53,7 +53,8 @@ func (s *schedule) next(due time.Duration) time.Duration {
 type arrivals struct {
 	sync.Mutex
 	*schedule
-	latencies               []time.Duration
+	// By the second in which the record was due.
+	latencies               [][]time.Duration
 	total, measured, errors int
 	firstError              string
 }
@@ -64,7 +65,11 @@ func (a *arrivals) add(due time.Duration, err error) {
 	a.Lock()
 	defer a.Unlock()
 	if a.isMeasured(due) {
-		a.latencies = append(a.latencies, now-due)
+		second := int((due - a.measuredFrom) / time.Second)
+		for len(a.latencies) <= second {
+			a.latencies = append(a.latencies, nil)
+		}
+		a.latencies[second] = append(a.latencies[second], now-due)
 	}
 	if err != nil {
 		if a.errors++; a.errors == 1 {
@@ -85,12 +90,24 @@ func (a *arrivals) count() int {
 }
 
 func (a *arrivals) percentilesUs() map[string]int64 {
-	if len(a.latencies) == 0 {
+	return percentilesUs(slices.Concat(a.latencies...))
+}
+
+// timelineUs returns the percentiles of each second.
+func (a *arrivals) timelineUs() (timeline []map[string]int64) {
+	for _, latencies := range a.latencies {
+		timeline = append(timeline, percentilesUs(latencies))
+	}
+	return timeline
+}
+
+func percentilesUs(latencies []time.Duration) map[string]int64 {
+	if len(latencies) == 0 {
 		return nil
 	}
-	slices.Sort(a.latencies)
+	slices.Sort(latencies)
 	at := func(quantile float64) int64 {
-		return a.latencies[int(quantile*float64(len(a.latencies)-1))].Microseconds()
+		return latencies[int(quantile*float64(len(latencies)-1))].Microseconds()
 	}
 	return map[string]int64{"p50": at(0.5), "p99": at(0.99), "p999": at(0.999), "max": at(1)}
 }
@@ -142,6 +159,7 @@ func keyed() map[string]any {
 	result := map[string]any{
 		"records_per_s": float64(acks.measured) / duration.Seconds(), "ack_us": acks.percentilesUs(),
 		"acknowledged": acks.total, "elapsed_s": times.now().Seconds(), "errors": acks.errors, "first_error": acks.firstError,
+		"started_at_s": float64(times.start.Add(*warmUp).UnixMilli()) / 1e3, "ack_timeline_us": acks.timelineUs(),
 	}
 	if consumer != nil {
 		result["round_trip_us"], result["unseen_records"] = reads.percentilesUs(), max(0, acks.total-reads.total)
@@ -248,7 +266,7 @@ func create() map[string]any {
 	if *mode == "create" {
 		admin := kadm.NewClient(client)
 		admin.SetTimeoutMillis(int32(setupTimeout.Milliseconds()))
-		_, err := admin.CreateTopic(setup, int32(*partitions), -1, nil, *topic)
+		_, err := admin.CreateTopic(setup, int32(*partitions), -1, topicSettings(), *topic)
 		check(err)
 	}
 	endOffsets(setup, client)

@@ -4,6 +4,8 @@ package main
 import (
 	"context"
 	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
 	"encoding/json"
 	"flag"
 	"log"
@@ -16,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 )
 
 const deliverAt = "corelog.deliver-at"
@@ -34,6 +37,8 @@ var (
 	fetchMax   = flag.Int("fetch-records", 500, "records per share fetch")
 	producers  = flag.Int("producers", 1, "number of producers")
 	duration   = flag.Duration("duration", time.Second, "how long to measure")
+	caFile     = flag.String("ca-file", "", "connect with TLS, and trust this CA")
+	user       = flag.String("user", "", "authenticate with SCRAM and the password in CORELOG_PASSWORD")
 	ctx        = context.Background()
 )
 
@@ -44,6 +49,16 @@ func check(err error) {
 }
 
 func connect(options ...kgo.Opt) *kgo.Client {
+	if *caFile != "" {
+		certificate, err := os.ReadFile(*caFile)
+		check(err)
+		roots := x509.NewCertPool()
+		roots.AppendCertsFromPEM(certificate)
+		options = append(options, kgo.DialTLSConfig(&tls.Config{RootCAs: roots}))
+	}
+	if *user != "" {
+		options = append(options, kgo.SASL(scram.Auth{User: *user, Pass: os.Getenv("CORELOG_PASSWORD")}.AsSha256Mechanism()))
+	}
 	client, err := kgo.NewClient(append(options, kgo.SeedBrokers(strings.Split(*bootstrap, ",")...))...)
 	check(err)
 	return client

@@ -10,18 +10,23 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-var settings = flag.String("settings", "", "topic settings in the mode add, as NAME=VALUE separated by commas")
+var settings = flag.String("settings", "", "settings of a new topic, as NAME=VALUE separated by commas")
+
+func topicSettings() map[string]*string {
+	configs := map[string]*string{}
+	for setting := range strings.SplitSeq(*settings, ",") {
+		if name, value, found := strings.Cut(setting, "="); found {
+			configs[name] = &value
+		}
+	}
+	return configs
+}
 
 // addTopic creates the topic, and returns the number of brokers that lead its partitions.
 func addTopic() map[string]any {
-	configs := map[string]*string{}
-	for setting := range strings.SplitSeq(*settings, ",") {
-		name, value, _ := strings.Cut(setting, "=")
-		configs[name] = &value
-	}
 	client := connect(kgo.MetadataMinAge(250 * time.Millisecond))
 	admin := kadm.NewClient(client)
-	_, err := admin.CreateTopic(ctx, int32(*partitions), -1, configs, *topic)
+	_, err := admin.CreateTopic(ctx, int32(*partitions), -1, topicSettings(), *topic)
 	check(err)
 	setup, cancel := context.WithTimeout(ctx, *setupTimeout)
 	defer cancel()
