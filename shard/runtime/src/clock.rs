@@ -2,14 +2,14 @@
 
 use std::cell::Cell;
 use std::sync::OnceLock;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use corelog_base::time::{ClusterTime, Monotonic, Now, Wall};
 
 use crate::test_clock::{skipped_us, wall_shift_us};
 
-/// The moment that [`monotonic`] counts from: the first reading in this process.
-static ORIGIN: OnceLock<Instant> = OnceLock::new();
+/// The moment that [`monotonic`] counts from: the first reading in this process, in nanoseconds.
+static ORIGIN_NS: OnceLock<u64> = OnceLock::new();
 
 thread_local! {
     /// Set on the threads of cores.
@@ -23,8 +23,9 @@ pub fn monotonic() -> Monotonic {
 
 /// Monotonic time in nanoseconds, for measuring work. It excludes the time that a test has skipped.
 pub(super) fn monotonic_ns() -> u64 {
-    let origin = *ORIGIN.get_or_init(Instant::now);
-    u64::try_from(origin.elapsed().as_nanos()).unwrap_or(u64::MAX)
+    // A request reads the clock about ten times, and the arithmetic of `Instant` takes longer than the reading.
+    let origin_ns = *ORIGIN_NS.get_or_init(|| read_ns(libc::CLOCK_MONOTONIC));
+    read_ns(libc::CLOCK_MONOTONIC).saturating_sub(origin_ns)
 }
 
 /// The clocks of the system. The wall time is zero if the clock is set before the Unix epoch.
@@ -78,16 +79,16 @@ impl Stopwatch {
 
 /// CPU time consumed by this thread, in nanoseconds.
 pub fn thread_cpu_ns() -> u64 {
-    cpu_ns(libc::CLOCK_THREAD_CPUTIME_ID)
+    read_ns(libc::CLOCK_THREAD_CPUTIME_ID)
 }
 
 /// CPU time consumed by this process, including its kernel worker threads, in nanoseconds.
 pub fn process_cpu_ns() -> u64 {
-    cpu_ns(libc::CLOCK_PROCESS_CPUTIME_ID)
+    read_ns(libc::CLOCK_PROCESS_CPUTIME_ID)
 }
 
 #[allow(unsafe_code)]
-fn cpu_ns(clock: libc::clockid_t) -> u64 {
+fn read_ns(clock: libc::clockid_t) -> u64 {
     let mut time = libc::timespec {
         tv_sec: 0,
         tv_nsec: 0,

@@ -118,11 +118,10 @@ impl Reactor {
         let mut yields = YieldSchedule::default();
         loop {
             let start_ns = clock::monotonic_ns();
-            tasks::run_ready();
+            let end_ns = tasks::run_ready(start_ns);
             if let Some(output) = output.take() {
                 return output;
             }
-            let end_ns = clock::monotonic_ns();
             if yields.record_run(start_ns, end_ns) && ring::disk_operations() > 0 {
                 std::thread::yield_now();
                 yields.record_yield(end_ns, clock::monotonic_ns());

@@ -317,8 +317,8 @@ pub(super) fn with_run_queue<T>(access: impl FnOnce(&mut RunQueue<ReadyTask>) ->
     SCHEDULER.with_borrow_mut(|scheduler| Some(access(&mut scheduler.as_mut()?.foreground)))
 }
 
-/// Runs the next foreground task. Returns `None` at the end of the iteration.
-fn run_foreground() -> Option<()> {
+/// Runs the next foreground task, and returns when it ended, in nanoseconds. Returns `None` at the end of the iteration.
+fn run_foreground() -> Option<u64> {
     let (owner, ready, slice) = SCHEDULER.with_borrow_mut(|scheduler| {
         let scheduler = scheduler.as_mut()?;
         let (ready, slice) = scheduler.foreground.pop()?;
@@ -335,33 +335,34 @@ fn run_foreground() -> Option<()> {
             task.owner = new_owner;
         }
         let share = payer.unwrap_or(new_owner);
-        scheduler
-            .foreground
-            .finish(share, payer.is_none(), clock::monotonic_ns());
-        Some(())
+        let end_ns = clock::monotonic_ns();
+        scheduler.foreground.finish(share, payer.is_none(), end_ns);
+        Some(end_ns)
     })
 }
 
-/// Runs one iteration of foreground tasks, and one background task if it is due.
-pub(super) fn run_ready() {
+/// Runs one iteration of foreground tasks, and one background task if it is due. Takes and returns the time in nanoseconds.
+pub(super) fn run_ready(mut now_ns: u64) -> u64 {
     let is_background_due = SCHEDULER.with_borrow_mut(|scheduler| {
         let Some(scheduler) = scheduler else {
             return false;
         };
         scheduler.queue_remote_wakeups();
-        let now_ns = clock::monotonic_ns();
         let owner = |ready: &ReadyTask| owner_of(&scheduler.live_tasks, ready);
         scheduler.foreground.start_iteration(now_ns, owner);
         !scheduler.background.is_empty()
             && (scheduler.foreground.is_empty() || now_ns / 1_000 >= scheduler.background_due_us)
     });
-    while run_foreground().is_some() {}
+    while let Some(end_ns) = run_foreground() {
+        now_ns = end_ns;
+    }
     if is_background_due {
-        let start_us = clock::monotonic_ns() / 1_000;
+        let start_us = now_ns / 1_000;
         let ready =
             SCHEDULER.with_borrow_mut(|scheduler| scheduler.as_mut()?.background.pop_front());
         cost::count_poll(|| ready.map(ReadyTask::run));
-        let end_us = clock::monotonic_ns() / 1_000;
+        now_ns = clock::monotonic_ns();
+        let end_us = now_ns / 1_000;
         SCHEDULER.with_borrow_mut(|scheduler| {
             if let Some(scheduler) = scheduler {
                 scheduler.background_due_us =
@@ -369,6 +370,7 @@ pub(super) fn run_ready() {
             }
         });
     }
+    now_ns
 }
 
 /// Yields until the reactor has checked for completions and for wakeups from other threads.
