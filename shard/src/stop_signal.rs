@@ -36,6 +36,7 @@ impl StopSignal {
         StopWait {
             signal: Rc::clone(self),
             id,
+            registered: None,
         }
     }
 }
@@ -45,20 +46,29 @@ impl StopSignal {
 pub struct StopWait {
     signal: Rc<StopSignal>,
     id: u64,
+    /// A connection polls this future for each of its requests, and its waker rarely changes.
+    registered: Option<Waker>,
 }
 
 impl Future for StopWait {
     type Output = ();
 
-    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         if self.signal.is_triggered() {
             return Poll::Ready(());
         }
-        let mut waiters = self.signal.waiters.borrow_mut();
-        waiters
-            .entry(self.id)
-            .and_modify(|waker| waker.clone_from(context.waker()))
-            .or_insert_with(|| context.waker().clone());
+        let waker = context.waker();
+        if !self
+            .registered
+            .as_ref()
+            .is_some_and(|registered| registered.will_wake(waker))
+        {
+            self.registered = Some(waker.clone());
+            self.signal
+                .waiters
+                .borrow_mut()
+                .insert(self.id, waker.clone());
+        }
         Poll::Pending
     }
 }
