@@ -4,7 +4,7 @@
 //! The journal lies between the logs and the disk, and keeps the guarantees of [`DiskRequest`]. It completes a small
 //! append once a *record* of it is durable, and keeps the bytes in the partition's *tail* until it *flushes* them to the
 //! segment in one piece. Records are written in *groups*, one at a time, to two files that alternate. Each use of a file is a
-//! *generation*. Once its records are flushed, a new header *retires* it. After a crash, the broker applies a [`Replay`]
+//! *generation*. Its tails are flushed in [`Turns`] during the next one, and a new header then *retires* it. After a crash, the broker applies a [`Replay`]
 //! before any log opens, so the number of cores may change.
 //!
 //! Invariants:
@@ -26,6 +26,7 @@ mod partition;
 mod set;
 #[cfg(test)]
 mod tests;
+mod turns;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec;
@@ -49,6 +50,7 @@ pub use format::Replay;
 use format::{GroupBuilder, Header, Marker, RECORD_HEADER_BYTES};
 use partition::{Blocked, JournaledPartition};
 pub use set::Journals;
+use turns::Turns;
 
 const BLOCK: u64 = BLOCK_BYTES as u64;
 /// A group takes no more records once it has this many bytes.
@@ -59,6 +61,8 @@ const SHARED_QUEUE_BYTES: usize = 512 << 10;
 const RECORD_BYTES_MAX: u64 = 24 << 10;
 /// A tail of this many bytes is flushed.
 const TAIL_BYTES: usize = 512 << 10;
+/// A tail of this many bytes is flushed in its turn. The tails of an even load would otherwise all reach [`TAIL_BYTES`] at once.
+const TURN_TAIL_BYTES: usize = TAIL_BYTES - turns::INTERVAL_BYTES_MAX as usize;
 /// Paced flushes start while fewer than this many writes and bytes are in flight, because groups queue behind them.
 const FLUSHES_MAX: Flushes = Flushes {
     count: 16,
@@ -79,6 +83,12 @@ pub struct JournalSettings {
     pub partitions_min: usize,
     /// A random number that clients cannot learn.
     pub salt: u64,
+}
+
+impl JournalSettings {
+    fn file_bytes(&self) -> u64 {
+        (self.bytes / 2).max(2 * BLOCK)
+    }
 }
 
 impl Default for JournalSettings {
@@ -123,6 +133,13 @@ struct Record {
 struct Flushes {
     count: usize,
     bytes: usize,
+}
+
+/// When the tails of the previous generation are flushed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum DrainPace {
+    InTurns,
+    AtOnce,
 }
 
 /// The next step after the first two headers (invariant 6).
@@ -193,6 +210,8 @@ pub struct Journal {
     is_writing_marker: bool,
     /// The partitions whose tails may have bytes of the previous generation.
     draining: BTreeSet<PartitionId>,
+    drain_pace: DrainPace,
+    turns: Turns,
     due: VecDeque<PartitionId>,
     /// The flushes in flight.
     flushes: Flushes,
@@ -226,6 +245,8 @@ impl Journal {
             marked_generation: 0,
             is_writing_marker: false,
             draining: BTreeSet::new(),
+            drain_pace: DrainPace::InTurns,
+            turns: Turns::new(settings.file_bytes() / 2, settings.salt),
             due: VecDeque::new(),
             flushes: Flushes::default(),
             counters: JournalCounters::default(),
@@ -522,11 +543,9 @@ impl Journal {
                 .iter()
                 .filter(|(_, partition)| !partition.tail.is_empty());
             self.draining.extend(unflushed.map(|(id, _)| id));
-            self.schedule_draining();
+            self.drain_pace = DrainPace::InTurns;
         }
-        if self.retry_at.take_if(|at| *at <= now).is_some() {
-            self.schedule_draining();
-        }
+        self.schedule_flushes(now);
         while self.flushes.count < FLUSHES_MAX.count
             && self.flushes.bytes < FLUSHES_MAX.bytes
             && let Some(id) = self.due.pop_front()
@@ -551,12 +570,31 @@ impl Journal {
     }
 
     fn file_bytes(&self) -> u64 {
-        (self.settings.bytes / 2).max(2 * BLOCK)
+        self.settings.file_bytes()
     }
 
     /// Whether the other file is ready for the next generation.
     fn can_rotate(&self) -> bool {
         self.headers == self.generation + 2
+    }
+
+    fn schedule_flushes(&mut self, now: Monotonic) {
+        while let Some(id) = self.turns.next(&self.partitions) {
+            let is_draining = self.draining.contains(&id);
+            let partition = self.partition(id);
+            if (is_draining || partition.tail.bytes() >= TURN_TAIL_BYTES)
+                && !core::mem::replace(&mut partition.is_due, true)
+            {
+                self.due.push_back(id);
+            }
+        }
+        // Without groups there are no turns. A round can also take longer than planned, if partitions have left during it.
+        let is_late = !self.is_in_use(now) || self.position >= self.file_bytes() / 4 * 3;
+        let has_failed = self.retry_at.take_if(|at| *at <= now).is_some();
+        if has_failed || (is_late && self.drain_pace == DrainPace::InTurns) {
+            self.drain_pace = DrainPace::AtOnce;
+            self.schedule_draining();
+        }
     }
 
     fn schedule_draining(&mut self) {
@@ -657,7 +695,9 @@ impl Journal {
         let (file, header) = self.file(generation);
         let content = group.finish(header, position, self.sequence);
         self.queued_bytes -= bytes;
-        self.position += (content.len() as u64).next_multiple_of(BLOCK);
+        let group_bytes = (content.len() as u64).next_multiple_of(BLOCK);
+        self.position += group_bytes;
+        self.turns.on_group(group_bytes);
         let request = DiskRequest::Write {
             file,
             position: Position(position),
