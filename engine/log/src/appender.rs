@@ -301,18 +301,19 @@ impl SegmentAppender {
     }
 
     /// Creates the segment file, unless that is already in progress.
-    pub fn create_file(&self, io: &mut LogIo, queue: &mut dyn DiskQueue) {
+    pub fn create_file(&mut self, io: &mut LogIo, queue: &mut dyn DiskQueue) {
         let task = Task::Append(AppendTask::Create);
         if !io.is_running(task) {
-            io.create(queue, task, LogFile::Segment(self.base), EXTEND_BYTES_MIN);
+            // Many logs never get a record.
+            self.allocated_to = if self.is_empty() { 0 } else { EXTEND_BYTES_MIN };
+            io.create(queue, task, LogFile::Segment(self.base), self.allocated_to);
         }
     }
 
     pub fn on_created(&mut self) {
         assert!(!self.created, "segment {} was created twice", self.base);
         self.created = true;
-        self.extended_to = self.extended_to.max(EXTEND_BYTES_MIN);
-        self.allocated_to = self.allocated_to.max(EXTEND_BYTES_MIN);
+        self.extended_to = self.allocated_to;
     }
 
     /// Caches the partial block. Returns false if the read was short.
@@ -543,7 +544,11 @@ impl SegmentAppender {
         if self.extending.is_some() || self.mean_write_bytes == 0 {
             return None;
         }
-        let (space, steps) = self.extension_steps(settings);
+        let (mut space, steps) = self.extension_steps(settings);
+        // Zeros would multiply the bytes that the first records of a new topic write.
+        if self.extended_to == 0 && space == Preallocation::ZeroFilled {
+            space = Preallocation::Reserved;
+        }
         // An extension for every write or two costs more than letting the writes grow the file.
         if limit_bytes / 4 < self.mean_write_bytes as u64 {
             return None;

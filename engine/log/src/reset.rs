@@ -127,7 +127,10 @@ impl Reset {
                 self.step = Step::Removing;
             }
             Step::Removing => {
-                let first = store.segments.active().expect("log has no active segment");
+                let first = store
+                    .segments
+                    .flushing()
+                    .expect("log has no active segment");
                 first.create_file(&mut store.io, queue);
                 self.step = Step::Creating;
             }

@@ -194,3 +194,17 @@ fn no_zeros_are_written_ahead_of_large_batches() {
     assert!(preallocated(Preallocation::Reserved) >= 16 << 20);
     harness.assert_contents_from(0);
 }
+
+#[test]
+fn segment_is_allocated_at_its_first_record() {
+    let mut harness = Harness::new(settings());
+    harness.call(|log, _, queue| log.initialize(queue));
+    harness.run();
+    let segment = LogFile::Segment(Offset::ZERO);
+    assert!(harness.log.is_initialized());
+    assert_eq!(harness.disk.file_mut(segment).bytes.len(), 0);
+    harness.append(&[batch(100, 1)]);
+    harness.run();
+    assert!(harness.disk.file_mut(segment).bytes.len() >= 64 << 10);
+    harness.assert_contents_from(0);
+}
