@@ -214,7 +214,8 @@ pub fn response(topics: &[TopicKey], partitions: Vec<PartitionResult>) -> Produc
     let topic_response = |key: &TopicKey| TopicProduceResponse {
         name: key.name(),
         topic_id: key.id(),
-        partition_responses: Vec::new(),
+        // Most requests have one topic.
+        partition_responses: Vec::with_capacity(partitions.len() / topics.len()),
     };
     response.responses = topics.iter().map(topic_response).collect();
     let mut named_errors = 0;

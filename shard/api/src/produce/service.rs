@@ -359,7 +359,7 @@ impl Produce {
         let position = known.unwrap_or_else(|| {
             self.unsent.push(UnsentGroup {
                 owner,
-                publishes: Vec::with_capacity(1),
+                publishes: Vec::new(),
                 bytes: 0,
                 response: Rc::new(GroupResponse {
                     timer: Rc::clone(&self.timer),
@@ -445,12 +445,8 @@ impl Produce {
         }
         let mut rewritten = None;
         let mut batches = loop {
-            let progress;
-            (validator, progress) = self
-                .service
-                .publisher()
-                .validate(validator, cost.received)
-                .await;
+            let publisher = self.service.publisher();
+            let progress = publisher.validate(&mut validator, cost.received).await;
             cost.decompressed = validator.decompressed_bytes();
             self.invalid_records = validator.take_invalid_records();
             let mut progress = progress.inspect_err(|_| self.count_invalid_batch());
@@ -477,7 +473,7 @@ impl Produce {
         {
             let _permit = self.service.shard.validation_permits.acquire().await;
             let recompress = move || batches.recompress(compression, rules.batch_bytes_max);
-            let recompressed = self.service.meter.offload(recompress).await;
+            let recompressed = Box::pin(self.service.meter.offload(recompress)).await;
             batches = recompressed.inspect_err(|_| self.count_invalid_batch())?;
         }
         drop(rewritten);
@@ -651,9 +647,9 @@ impl Publisher<'_> {
     /// Validates one or more whole batches of a publish of `received_bytes`.
     async fn validate(
         self,
-        mut validator: BatchValidator,
+        validator: &mut BatchValidator,
         received_bytes: usize,
-    ) -> (BatchValidator, Result<Progress, PublishRejection>) {
+    ) -> Result<Progress, PublishRejection> {
         tenants::yield_if_due().await;
         let start_bytes = validator.decompressed_bytes();
         let mut permit = None;
@@ -665,11 +661,14 @@ impl Publisher<'_> {
                 if permit.is_none() {
                     permit = Some(permits.acquire().await);
                 }
+                let empty = BatchValidator::new(Bytes::new(), PublishRules::PERMISSIVE);
+                let mut moved = std::mem::replace(validator, empty);
                 let step = move || {
-                    let progress = validator.step(OFFLOADED_SLICE_BYTES);
-                    (validator, progress)
+                    let progress = moved.step(OFFLOADED_SLICE_BYTES);
+                    (moved, progress)
                 };
-                (validator, progress) = self.service.meter.offload(step).await;
+                // Boxing keeps the state of this rare case out of every publish's future.
+                (*validator, progress) = Box::pin(self.service.meter.offload(step)).await;
             } else {
                 progress = validator.step(VALIDATION_SLICE_BYTES);
             }
@@ -691,7 +690,7 @@ impl Publisher<'_> {
             if step_bytes > 0 {
                 tenants::consume_bytes(step_bytes + DECODER_COST_BYTES).await;
             }
-            return (validator, progress);
+            return progress;
         }
     }
 }
