@@ -18,7 +18,7 @@ use corelog_runtime::buffer::BUFFER_BYTES_MAX;
 use corelog_runtime::directory::TEMP_SUFFIX;
 use corelog_runtime::directory_sync::Directories;
 use corelog_runtime::{
-    BLOCK_BYTES, DirectBuffer, DirectFile, SyncMode, clock, directory, yield_now,
+    BLOCK_BYTES, DirectBuffer, DirectFile, FilledBuffer, SyncMode, clock, directory, yield_now,
 };
 
 use crate::disk_queue::DiskOperation;
@@ -80,7 +80,7 @@ impl Disk {
             } => {
                 let start = *position;
                 position.0 += bytes as u64;
-                self.write(*file, start, &split_parts(parts, bytes)).await
+                self.write(*file, start, split_parts(parts, bytes)).await
             }
             DiskRequest::Extend {
                 file, from, mode, ..
@@ -145,7 +145,7 @@ impl Disk {
                 file,
                 position,
                 parts,
-            } => to_disk_result(self.write(file, position, &parts).await),
+            } => to_disk_result(self.write(file, position, parts).await),
             DiskRequest::Extend {
                 file,
                 from,
@@ -282,10 +282,10 @@ impl Disk {
         &self,
         id: FileId,
         position: Position,
-        parts: &[bytes::Bytes],
+        parts: Vec<bytes::Bytes>,
     ) -> io::Result<()> {
         let file = self.file(id).await?;
-        let buffer = DirectBuffer::from_parts(parts);
+        let buffer = FilledBuffer::gather(parts);
         match id.file {
             // Each write extends the file, so a sync would make publishes wait for a commit of the file system's journal.
             LogFile::StagedSegment(_) => file.write_at(buffer, position.get()).await,

@@ -21,7 +21,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use corelog_control::handshake::ConnectionKind;
 use corelog_engine::fairness::{FairQueue, Share, SharedLimit};
 use corelog_engine::ids::BrokerId;
-use corelog_engine::limits::BATCH_BYTES_MAX;
+use corelog_engine::limits::{BATCH_BYTES_MAX, SHARED_FRAME_BYTES_MAX};
 use corelog_engine::partition::protocol::{PeerBody, PeerMessage};
 use corelog_engine::vitals::Segments;
 use corelog_net::peer::replication::{self, Frames, LENGTH_BYTES};
@@ -322,20 +322,19 @@ async fn connect_to_host(host: &str, port: u16) -> io::Result<Stream> {
     Err(last_error)
 }
 
-/// Removes the next frame from `received` and strips its length prefix, if the frame is complete.
+/// Removes the next frame from `received` and strips its length prefix, if the frame is complete. It shares the buffer.
 pub(crate) fn take_frame(received: &mut BytesMut) -> io::Result<Option<Bytes>> {
     let length = replication::frame_length(received).map_err(io::Error::other)?;
     let length = length.filter(|length| LENGTH_BYTES + length <= received.len());
     Ok(length.map(|length| {
         received.advance(LENGTH_BYTES);
-        copy_frame(received, length)
+        received.split_to(length).freeze()
     }))
 }
 
 /// Reads the next frame and strips its length prefix. Any following bytes remain in `received`.
 ///
-/// The frame gets its own allocation: batches stay cached for a long time, and a small one must not
-/// pin the receive buffer.
+/// A frame of less than [`SHARED_FRAME_BYTES_MAX`] shares that buffer, so the caller must copy what it keeps.
 pub async fn read_frame(
     pools: &Rc<Pools>,
     stream: &Stream,
@@ -348,14 +347,18 @@ pub async fn read_frame(
         if let Some(length) = replication::frame_length(received).map_err(io::Error::other)? {
             break length;
         }
-        // The buffer is never shared, so its allocation is reused.
-        received.reserve(RECEIVE_BYTES);
+        // This reuses the allocation once the earlier frames are dropped. A small frame that starts in this read also fits.
+        received.reserve(RECEIVE_BYTES + SHARED_FRAME_BYTES_MAX);
         if stream.read_up_to(received, RECEIVE_BYTES).await? == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     };
     received.advance(LENGTH_BYTES);
     let missing = length - received.len();
+    if length < SHARED_FRAME_BYTES_MAX {
+        stream.read_exact_into(received, missing).await?;
+        return Ok(received.split().freeze());
+    }
     // Waiting could deadlock: the requests that hold the memory may need a later frame of this link.
     // Forwarded requests are bounded by the budget of the broker that received them.
     let reservation = Reservation::charged(pools, Pool::Unqueued, missing);
@@ -367,13 +370,6 @@ pub async fn read_frame(
     Ok(frame.freeze())
 }
 
-/// Copies out the first `length` bytes, so that the buffer can be freed or reused.
-fn copy_frame(received: &mut BytesMut, length: usize) -> Bytes {
-    let frame = Bytes::copy_from_slice(&received[..length]);
-    received.advance(length);
-    frame
-}
-
 #[cfg(test)]
 mod tests {
     use std::io::Read;
@@ -382,16 +378,6 @@ mod tests {
     use corelog_runtime::{CoreOptions, run_core};
 
     use super::*;
-
-    #[test]
-    fn small_frame_does_not_retain_the_receive_buffer() {
-        let mut received = BytesMut::with_capacity(RECEIVE_BYTES);
-        received.extend_from_slice(b"first, second");
-        let frame = copy_frame(&mut received, 5);
-        assert_eq!(frame, "first");
-        assert_eq!(received, ", second");
-        assert_eq!(frame.try_into_mut().unwrap().capacity(), 5);
-    }
 
     #[test]
     fn idle_link_closes_its_connection() -> io::Result<()> {

@@ -205,6 +205,9 @@ pub const CONCURRENT_CATCH_UP_READS_MAX: usize = 4;
 /// entry becomes durable.
 pub const APPENDS_WAITING_MAX: usize = 256;
 
+/// A smaller frame of another broker is decoded in the link's receive buffer, and a larger one has its own allocation.
+pub const SHARED_FRAME_BYTES_MAX: usize = 64 << 10;
+
 /// Maximum total size of the appends that a follower queues per partition, in bytes. It exceeds the
 /// leader's window, so only duplicate appends can reach it.
 pub const APPENDS_WAITING_BYTES_MAX: usize =

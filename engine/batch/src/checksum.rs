@@ -30,16 +30,52 @@ static SHIFT_TABLE: [[u32; 256]; 4] = {
     powers
 };
 
-/// Multiplies two polynomials modulo the generator. Avoids data-dependent branches, because
-/// mispredictions would cost more than the arithmetic.
-const fn multiply(mut left: u32, mut right: u32) -> u32 {
+/// The product of each polynomial with terms from x^24 to x^31, and x^8.
+const OVERFLOW_TABLE: [u32; 256] = {
+    let mut products = [0; 256];
+    let mut terms = 0;
+    while terms < products.len() {
+        let mut product = terms as u32;
+        let mut bit = 0;
+        while bit < u8::BITS {
+            product = (product >> 1) ^ (GENERATOR & (product & 1).wrapping_neg());
+            bit += 1;
+        }
+        products[terms] = product;
+        terms += 1;
+    }
+    products
+};
+
+/// Multiplies two polynomials modulo the generator.
+const fn multiply(left: u32, right: u32) -> u32 {
+    // The lowest power is then in the highest bit.
+    let product = multiply_without_carry(left, right) << 1;
+    let mut high_terms = product as u32;
+    let mut byte = 0;
+    while byte < size_of::<u32>() {
+        high_terms = (high_terms >> 8) ^ OVERFLOW_TABLE[high_terms as u8 as usize];
+        byte += 1;
+    }
+    (product >> 32) as u32 ^ high_terms
+}
+
+/// Uses integer multiplications of every fourth bit. A column then sums at most eight bits, so its carries do not reach the next.
+const fn multiply_without_carry(left: u32, right: u32) -> u64 {
+    const EVERY_FOURTH: u64 = 0x1111_1111_1111_1111;
     let mut product = 0;
-    let mut bit = 0;
-    while bit < u32::BITS {
-        product ^= right & (left >> 31).wrapping_neg();
-        left <<= 1;
-        right = (right >> 1) ^ (GENERATOR & (right & 1).wrapping_neg());
-        bit += 1;
+    let mut column = 0;
+    while column < 4 {
+        let mut sum = 0;
+        let mut bit = 0;
+        while bit < 4 {
+            let left_bits = left as u64 & (EVERY_FOURTH << bit);
+            let right_bits = right as u64 & (EVERY_FOURTH << ((column + 4 - bit) % 4));
+            sum ^= left_bits.wrapping_mul(right_bits);
+            bit += 1;
+        }
+        product |= sum & (EVERY_FOURTH << column);
+        column += 1;
     }
     product
 }

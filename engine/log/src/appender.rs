@@ -17,16 +17,18 @@
 //! 6. Preallocated space is released only past the last block of data, with no write in flight.
 
 use alloc::collections::VecDeque;
+use alloc::vec;
 use alloc::vec::Vec;
 use core::ops::Range;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use corelog_base::disk::{DiskRequest, LogFile, Preallocation};
 use corelog_base::ids::{Offset, Position};
 use corelog_base::invariants::{Checker, invariant, invariant_eq};
 use corelog_base::limits::{BLOCK_BYTES, EXTEND_BYTES_MIN};
-use corelog_batch::BatchHeader;
+use corelog_batch::{BatchHeader, CrcShift};
 
+use super::append_buffer::IN_PLACE_BYTES_MIN;
 use super::batch_check::{add_batch_crc, record_count};
 use super::cursor::Cursor;
 use super::io::LogIo;
@@ -54,6 +56,8 @@ pub(super) struct StagedBatch {
     pub bytes: Bytes,
     pub start: Cursor,
     pub end_offset: Offset,
+    /// The appender's `running_crc` before this batch.
+    crc_before: u32,
 }
 
 impl StagedBatch {
@@ -72,7 +76,7 @@ struct InFlightWrite {
 /// include.
 #[derive(Debug)]
 enum PartialBlock {
-    Cached(Bytes),
+    Cached(Vec<Bytes>),
     OnDisk,
     Reading,
 }
@@ -80,7 +84,7 @@ enum PartialBlock {
 impl PartialBlock {
     fn before(position: u64) -> Self {
         if position.is_multiple_of(BLOCK) {
-            Self::Cached(Bytes::new())
+            Self::Cached(Vec::new())
         } else {
             Self::OnDisk
         }
@@ -94,8 +98,10 @@ pub(super) struct SegmentAppender {
     base: Offset,
     /// Whether the segment file durably exists.
     created: bool,
-    /// CRC-32C of the segment up to `end`, if known.
-    crc: Option<u32>,
+    /// A CRC-32C that ends at `end`, and covers at least the staged batches.
+    running_crc: u32,
+    /// Whether it covers the whole segment.
+    is_crc_complete: bool,
     /// Append time of the segment's first batch, in milliseconds.
     first_append_ms: Option<u64>,
     partial_block: PartialBlock,
@@ -132,10 +138,12 @@ impl SegmentAppender {
         let base = end.base;
         let end_offset = end.offset;
         let end = end.position;
+        let crc = if end == 0 { Some(0) } else { crc };
         Self {
             base,
             created: true,
-            crc: if end == 0 { Some(0) } else { crc },
+            running_crc: crc.unwrap_or(0),
+            is_crc_complete: crc.is_some(),
             first_append_ms,
             partial_block: PartialBlock::before(end),
             durable_position: end,
@@ -176,8 +184,9 @@ impl SegmentAppender {
         self.created
     }
 
+    /// The CRC-32C of the segment up to its end, if known.
     pub fn crc(&self) -> Option<u32> {
-        self.crc
+        self.is_crc_complete.then_some(self.running_crc)
     }
 
     pub fn first_append_ms(&self) -> Option<u64> {
@@ -226,7 +235,8 @@ impl SegmentAppender {
     /// Stages a batch at the end. [`SegmentAppender::flush`] writes it.
     pub fn append(&mut self, header: &BatchHeader, bytes: Bytes, time_ms: u64) {
         let start = self.end();
-        self.crc = self.crc.map(|crc| add_batch_crc(crc, &bytes, header.crc));
+        let crc_before = self.running_crc;
+        self.running_crc = add_batch_crc(crc_before, &bytes, header.crc);
         self.first_append_ms.get_or_insert(time_ms);
         self.end += bytes.len() as u64;
         self.end_offset = start.offset.plus(record_count(header));
@@ -238,6 +248,7 @@ impl SegmentAppender {
             bytes,
             start,
             end_offset: self.end_offset,
+            crc_before,
         });
         match self.unwritten.back_mut() {
             Some(last) if last.end == start.position => last.end = self.end,
@@ -275,13 +286,14 @@ impl SegmentAppender {
             let task = Task::Append(AppendTask::Write(range.start));
             io.write(queue, task, file, range.start, self.parts(range.clone()));
             // A later flush by the journal must not run out of space, so the range must be allocated.
-            if matches!(&self.in_flight[..], [only] if only.new_data.start == self.durable_position)
+            if matches!(&self.in_flight[..], [only] if only.new_data == (self.durable_position..self.end))
                 && self.mean_write_bytes < settings.extend_below_bytes
                 && range.end <= self.extended_to.min(range.start + JOURNALED_BYTES_MAX)
             {
                 let is_tiny = self.mean_write_bytes < ZERO_FILLED_WRITE_BYTES_MAX;
                 queue.operations().mark_small_append(SmallAppend {
                     from: self.durable_position,
+                    crc: self.staged_crc(),
                     is_tiny,
                 });
             }
@@ -298,6 +310,13 @@ impl SegmentAppender {
             self.allocated_to = self.allocated_to.max(range.end);
             self.extending = Some(range);
         }
+    }
+
+    /// The CRC-32C of the staged batches, of which there must be one.
+    fn staged_crc(&self) -> u32 {
+        // Combining is an exclusive or, so it also removes the earlier bytes from a CRC.
+        let shift = CrcShift::for_length(self.staged_bytes() as usize);
+        shift.combine(self.staged[0].crc_before, self.running_crc)
     }
 
     /// Creates the segment file, unless that is already in progress.
@@ -322,7 +341,7 @@ impl SegmentAppender {
         if bytes.len() < length {
             return false;
         }
-        self.partial_block = PartialBlock::Cached(Bytes::copy_from_slice(&bytes[..length]));
+        self.partial_block = PartialBlock::Cached(vec![Bytes::copy_from_slice(&bytes[..length])]);
         true
     }
 
@@ -431,22 +450,26 @@ impl SegmentAppender {
         let durable_position = last.end();
         let durable_offset = last.end_offset;
         self.last_batch = Some((last.start.offset, last.start.position));
-        // Copy, so that a few bytes do not keep a large batch buffer alive.
         let start = block_start(durable_position);
-        let mut partial_block = BytesMut::with_capacity((durable_position - start) as usize);
-        if let PartialBlock::Cached(previous) = &self.partial_block
-            && start < self.durable_position
-        {
-            partial_block.extend_from_slice(previous);
+        let PartialBlock::Cached(partial_block) = &mut self.partial_block else {
+            unreachable!("invariant 4: a write started without the partial block");
+        };
+        if start >= self.durable_position {
+            partial_block.clear();
         }
-        let first = self.staged.partition_point(|batch| batch.end() <= start);
-        for batch in self.staged.range(first..durable_batches) {
-            let skipped = start.saturating_sub(batch.start.position) as usize;
-            partial_block.extend_from_slice(&batch.bytes[skipped..]);
+        let durable = self.staged.drain(..durable_batches);
+        for batch in durable.filter(|batch| batch.end() > start) {
+            let mut bytes = batch.bytes;
+            let is_large = bytes.len() >= IN_PLACE_BYTES_MIN;
+            bytes.advance(start.saturating_sub(batch.start.position) as usize);
+            // A few bytes must not keep a large batch in memory.
+            if is_large {
+                bytes = Bytes::copy_from_slice(&bytes);
+            }
+            partial_block.push(bytes);
         }
-        invariant_eq!(4, partial_block.len() as u64, durable_position - start);
-        self.partial_block = PartialBlock::Cached(partial_block.freeze());
-        self.staged.drain(..durable_batches);
+        let cached_bytes: usize = partial_block.iter().map(Bytes::len).sum();
+        invariant_eq!(4, cached_bytes as u64, durable_position - start);
         self.durable_position = durable_position;
         self.durable_offset = durable_offset;
         Some(durable_offset)
@@ -454,21 +477,16 @@ impl SegmentAppender {
 
     /// Returns the buffers for `range`, which must not start before the partial block.
     fn parts(&self, range: Range<u64>) -> Vec<Bytes> {
-        let mut parts = Vec::with_capacity(1 + self.staged.len());
-        let partial_start = block_start(self.durable_position);
         assert!(
-            partial_start <= range.start,
+            block_start(self.durable_position) <= range.start,
             "range starts before the partial block"
         );
-        if range.start < self.durable_position
-            && let PartialBlock::Cached(partial_block) = &self.partial_block
-        {
-            let end = range.end.min(self.durable_position);
-            parts.push(
-                partial_block
-                    .slice((range.start - partial_start) as usize..(end - partial_start) as usize),
-            );
-        }
+        let partial_block = match &self.partial_block {
+            PartialBlock::Cached(parts) if range.start < self.durable_position => &parts[..],
+            _ => &[],
+        };
+        let mut parts = Vec::with_capacity(partial_block.len() + self.staged.len());
+        parts.extend_from_slice(partial_block);
         let first = self
             .staged
             .partition_point(|batch| batch.end() <= range.start);
@@ -595,11 +613,13 @@ impl SegmentAppender {
             "truncation with a write in flight"
         );
         if end == 0 {
-            self.crc = Some(0);
+            self.running_crc = 0;
+            self.is_crc_complete = true;
             self.first_append_ms = None;
         } else if end != self.end {
-            // The running checksum includes the discarded batches.
-            self.crc = None;
+            self.is_crc_complete = false;
+            let first_discarded = self.staged.iter().find(|batch| batch.end() > end);
+            self.running_crc = first_discarded.map_or(0, |batch| batch.crc_before);
         }
         self.staged.retain(|batch| batch.end() <= end);
         self.unwritten.retain_mut(|range| {
@@ -694,5 +714,27 @@ mod tests {
         let mut appender = with_staged_batch();
         appender.unwritten.clear();
         appender.check_invariants(&mut Checker::default());
+    }
+
+    /// Bytes that change after their validation would change a checksum that reads them again.
+    #[test]
+    fn checksums_of_the_segment_and_the_journal_are_derived_from_those_of_the_batches() {
+        let mut appender = with_staged_batch();
+        let mut intact = appender.staged[0].bytes.to_vec();
+        for value_bytes in [1, 1_000, 70_000] {
+            let mut bytes = batch(value_bytes, 2).to_vec();
+            let header = BatchHeader::parse(&bytes).expect("the batch is invalid");
+            intact.extend(&bytes);
+            bytes[corelog_batch::CRC_COVERS_FROM..].fill(0);
+            appender.append(&header, bytes.into(), 0);
+        }
+        assert_eq!(appender.crc(), Some(crc32c::crc32c(&intact)));
+
+        let first = appender.staged.pop_front().expect("no batch");
+        appender.durable_position = first.end();
+        assert_eq!(
+            appender.staged_crc(),
+            crc32c::crc32c(&intact[first.bytes.len()..])
+        );
     }
 }

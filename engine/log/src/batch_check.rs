@@ -87,17 +87,11 @@ fn validate_header(header: &BatchHeader, expected: Offset) -> Result<(), String>
 }
 
 /// Extends the running CRC-32C `crc` with `batch`. `batch_crc` covers all but the first bytes of
-/// the batch, so for a large batch the CRCs are combined without rereading it.
+/// the batch, so only those are read.
 pub(super) fn add_batch_crc(crc: u32, batch: &[u8], batch_crc: u32) -> u32 {
-    const COMBINE_BYTES_MIN: usize = 16 << 10;
-    let covered = corelog_batch::CRC_COVERS_FROM;
-    match batch.get(..covered) {
-        Some(prefix) if batch.len() >= COMBINE_BYTES_MIN => {
-            let shift = corelog_batch::CrcShift::for_length(batch.len() - covered);
-            shift.combine(crc32c::crc32c_append(crc, prefix), batch_crc)
-        }
-        _ => crc32c::crc32c_append(crc, batch),
-    }
+    let (prefix, covered) = batch.split_at(corelog_batch::CRC_COVERS_FROM);
+    let shift = corelog_batch::CrcShift::for_length(covered.len());
+    shift.combine(crc32c::crc32c_append(crc, prefix), batch_crc)
 }
 
 /// The number of offsets that a batch occupies.

@@ -73,6 +73,7 @@ mod truncation;
 mod writer;
 
 // The base layer.
+mod append_buffer;
 mod appender;
 mod io;
 mod obsolete;

@@ -18,6 +18,8 @@ struct Operation {
 pub(super) struct SmallAppend {
     /// The position of the new bytes.
     pub from: u64,
+    /// Their CRC-32C.
+    pub crc: u32,
     /// Whether the log's writes are so small that their padding is a large part of them.
     pub is_tiny: bool,
 }

@@ -5,6 +5,7 @@
 //! 2. Only the first open segment has append requests in flight. It stays first until they
 //!    complete, because closing, truncation and reset all wait for them.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use bytes::{Bytes, BytesMut};
@@ -12,6 +13,7 @@ use corelog_base::ids::{LeaderEpoch, Offset};
 use corelog_base::time::{Monotonic, Now, Wall};
 use corelog_batch::BatchHeader;
 
+use super::append_buffer::{AppendBuffer, IN_PLACE_BYTES_MIN};
 use super::appender::SegmentAppender;
 use super::batch_check::record_count;
 use super::io::Reply;
@@ -46,9 +48,6 @@ const SEGMENT_BYTES_CEILING: u64 = u32::MAX as u64 / 2;
 /// Caps the offsets per segment so that offset deltas fit in an index entry.
 const SEGMENT_OFFSETS_CEILING: u64 = u32::MAX as u64 / 2;
 
-/// Smaller batches are copied, because the tail cache and the journal would otherwise keep their whole request in memory.
-const IN_PLACE_BYTES_MIN: usize = 64 << 10;
-
 /// A new durable end is recorded in the state file after one to two times this many milliseconds.
 const RECORD_DELAY_MS: u64 = 30_000;
 
@@ -64,6 +63,8 @@ pub(super) struct Writer {
     preallocation_grant: Option<u64>,
     /// Bytes appended since the last budget update.
     unmetered_bytes: u64,
+    /// `None` while the log is idle.
+    buffer: Option<Box<AppendBuffer>>,
 }
 
 impl Writer {
@@ -81,7 +82,13 @@ impl Writer {
         );
         store.segments.advance_append_time(now.wall.0);
         let first_offset = store.segments.end();
-        let bytes = stamp_all(buffer.bytes, &buffer.batches, first_offset, epoch);
+        let mut bytes = if buffer.bytes.len() >= IN_PLACE_BYTES_MIN {
+            BytesMut::from(buffer.bytes)
+        } else {
+            self.copy(&buffer.bytes, store)
+        };
+        stamp_all(&mut bytes, &buffer.batches, first_offset, epoch);
+        let bytes = bytes.freeze();
         for batch in &buffer.batches {
             self.stage(
                 &batch.header,
@@ -98,8 +105,14 @@ impl Writer {
         }
     }
 
-    /// Stages a follower's copy of a batch, unchanged.
-    pub fn replicate(&mut self, header: &BatchHeader, bytes: Bytes, now: Now, store: &mut Store) {
+    /// Stages a follower's copy of a batch, unchanged, and returns the staged bytes.
+    pub fn replicate(
+        &mut self,
+        header: &BatchHeader,
+        bytes: Bytes,
+        now: Now,
+        store: &mut Store,
+    ) -> Bytes {
         let end = store.segments.end();
         assert_eq!(
             header.base_offset,
@@ -116,7 +129,25 @@ impl Writer {
             bytes.len(),
             "replicated batch has the wrong length"
         );
-        self.stage(header, bytes, now, store);
+        let bytes = if bytes.len() >= IN_PLACE_BYTES_MIN {
+            bytes
+        } else {
+            self.copy(&bytes, store).freeze()
+        };
+        self.stage(header, bytes.clone(), now, store);
+        bytes
+    }
+
+    fn copy(&mut self, batches: &[u8], store: &Store) -> BytesMut {
+        let active = store.segments.active();
+        let position = active.map_or(0, |active| active.end().position);
+        self.buffer.get_or_insert_default().copy(batches, position)
+    }
+
+    pub fn limit_buffer(&mut self, bytes: usize) {
+        if let Some(buffer) = &mut self.buffer {
+            buffer.set_limit(bytes);
+        }
     }
 
     fn stage(&mut self, header: &BatchHeader, bytes: Bytes, now: Now, store: &mut Store) {
@@ -150,6 +181,7 @@ impl Writer {
             && let Some(appender) = store.segments.flushing()
         {
             appender.release_buffers();
+            self.buffer = None;
         }
     }
 
@@ -298,8 +330,15 @@ fn must_roll_before(batch_bytes: u64, store: &Store) -> bool {
 }
 
 fn is_too_old(active: &SegmentAppender, time_ms: u64, store: &Store) -> bool {
-    let first_ms = active.first_append_ms();
-    first_ms.is_some_and(|first_ms| first_ms.saturating_add(roll_age_ms(active, store)) <= time_ms)
+    let age_ms = active
+        .first_append_ms()
+        .and_then(|first_ms| time_ms.checked_sub(first_ms));
+    // Every append gets here, so the jitter is computed only if it can matter.
+    let youngest_ms = store
+        .settings
+        .segment_ms
+        .saturating_sub(store.settings.segment_jitter_ms);
+    age_ms.is_some_and(|age_ms| age_ms >= youngest_ms && age_ms >= roll_age_ms(active, store))
 }
 
 fn roll_age_ms(active: &SegmentAppender, store: &Store) -> u64 {
@@ -315,16 +354,11 @@ fn roll_age_ms(active: &SegmentAppender, store: &Store) -> u64 {
 }
 
 fn stamp_all(
-    bytes: Bytes,
+    buffer: &mut [u8],
     verified: &[VerifiedBatch],
     first_offset: Offset,
     epoch: LeaderEpoch,
-) -> Bytes {
-    let mut buffer = if bytes.len() >= IN_PLACE_BYTES_MIN {
-        BytesMut::from(bytes)
-    } else {
-        BytesMut::from(bytes.as_ref())
-    };
+) {
     let mut offset = first_offset;
     for batch in verified {
         corelog_batch::stamp(
@@ -334,5 +368,4 @@ fn stamp_all(
         );
         offset = offset.plus(record_count(&batch.header));
     }
-    buffer.freeze()
 }

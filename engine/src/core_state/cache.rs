@@ -110,11 +110,11 @@ impl Cache {
         let probation_bytes = cache_bytes.min(SMALL_CACHE_BYTES_MAX) / PROBATION_DIVISOR;
         while let Some(mut entry) = self.probation.pop_above(probation_bytes) {
             let replica = partitions.get(entry.partition);
-            if replica.is_some_and(|replica| replica.expects_reads(entry.end, cx.env)) {
-                if cache_bytes > SMALL_CACHE_BYTES_MAX
-                    && let Some(replica) = partitions.get_mut(entry.partition)
-                {
-                    entry.bytes += replica.retain_tail(entry.end, entry.bytes);
+            if let Some(replica) = replica
+                && replica.expects_reads(entry.end, cx.env)
+            {
+                if cache_bytes > SMALL_CACHE_BYTES_MAX {
+                    entry.bytes += replica.tail_overhead_bytes(entry.end, entry.bytes);
                 }
                 self.protected.push(entry)
             } else {

@@ -297,6 +297,7 @@ impl FollowerState {
                 (Step::Done, _) => self.finish_append(store, &message, cx),
             }
         }
+        self.queue.iter_mut().for_each(LeaderMessage::detach);
         store.commit_matched(self.leader_high_watermark, self.match_offset, self.epoch);
         // The records may have become durable only after the message that deleted them.
         let deletable = store.committed().min(self.match_offset);

@@ -49,6 +49,10 @@ impl Activity {
         self.active.iter().copied()
     }
 
+    pub fn active_count(&self) -> usize {
+        self.active.len()
+    }
+
     pub fn on_opened(&mut self, id: PartitionId) {
         self.active.insert(id);
     }

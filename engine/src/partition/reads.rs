@@ -306,11 +306,9 @@ impl Replica {
             })
     }
 
-    /// Prepares the `bytes` of cached batches that end at `end` for a long stay. Returns their overhead in bytes.
-    pub(crate) fn retain_tail(&mut self, end: Offset, bytes: usize) -> usize {
-        // A follower's batches are slices of frames that also hold those of other partitions.
-        let is_shared = self.role.follower().is_some();
-        self.store.retain_tail(end, bytes, is_shared)
+    /// See [`TailCache::overhead_bytes`](super::tail_cache::TailCache::overhead_bytes).
+    pub(crate) fn tail_overhead_bytes(&self, end: Offset, bytes: usize) -> usize {
+        self.store.tail().overhead_bytes(end, bytes)
     }
 
     /// An offset below which no replica serves records again, even after an election.

@@ -3,6 +3,9 @@
 //! A message names the epoch of the preceding record. If the log has evicted that epoch's entry, the
 //! sender takes the epoch from the last batch that it sent, or else reads the record's batch.
 
+use bytes::Bytes;
+use corelog_batch::BatchHeader;
+
 use super::peer_reads::{PeerRead, PeerReads};
 use super::protocol::copy_pacer::CopyPacer;
 use super::protocol::progress::{FollowerProgress, NextMessage};
@@ -278,19 +281,10 @@ struct Span {
 }
 
 fn span_of(chunks: &BatchChunks) -> Option<Span> {
-    let mut first = None;
-    let mut last = None;
-    let mut bytes = 0;
-    for chunk in chunks {
-        for batch in corelog_batch::batches(chunk.clone()) {
-            let (header, encoded) = batch.ok()?;
-            first = first.or(Some(header));
-            last = Some(header);
-            bytes += encoded.len();
-        }
-    }
-    let first = first?;
-    let last = last?;
+    let first = BatchHeader::parse(chunks.first()?).ok()?;
+    let (last, _) = corelog_batch::batches(chunks.last()?.clone())
+        .last()?
+        .ok()?;
     Some(Span {
         first: Offset::from_wire(first.base_offset)?,
         first_end: Offset::from_wire(first.next_offset())?,
@@ -299,6 +293,6 @@ fn span_of(chunks: &BatchChunks) -> Option<Span> {
             offset: Offset::from_wire(last.next_offset())?,
             epoch: LeaderEpoch::from_wire(last.leader_epoch),
         },
-        bytes,
+        bytes: chunks.iter().map(Bytes::len).sum(),
     })
 }

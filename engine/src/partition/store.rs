@@ -331,10 +331,6 @@ impl Store {
         self.tail.evict(end, memory);
     }
 
-    pub(super) fn retain_tail(&mut self, end: Offset, bytes: usize, is_shared: bool) -> usize {
-        self.tail.retain(end, bytes, is_shared)
-    }
-
     pub(super) fn clear_tail(&mut self, memory: &mut Memory) {
         self.tail.truncate(Offset::ZERO, memory);
     }
@@ -443,7 +439,7 @@ impl Store {
         let mut tail_bytes = 0;
         let now = cx.env.now;
         cx.scheduler.schedule_poll(self.partition);
-        let replicated = batches.map(|batch| {
+        for batch in batches {
             self.producers
                 .replay(&batch.header, batch.first, batch.epoch, append_time_ms);
             self.producers
@@ -462,11 +458,11 @@ impl Store {
             tail_bytes += batch.bytes.len();
             let records = batch.header.record_count.unsigned_abs().into();
             self.meter.record(records, batch.bytes.len(), cx.now);
-            self.tail
-                .push(batch.first, batch.end, batch.bytes.clone(), cx.memory);
-            (batch.header, batch.bytes)
-        });
-        self.log.append_replicated(replicated, append_time_ms, now);
+            let staged =
+                self.log
+                    .append_replicated(&batch.header, batch.bytes, append_time_ms, now);
+            self.tail.push(batch.first, batch.end, staged, cx.memory);
+        }
         tail_bytes
     }
 

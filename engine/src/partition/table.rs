@@ -53,6 +53,9 @@ use crate::report::Report;
 /// Maximum number of logs in one maintenance pass.
 const MAINTENANCE_LOGS_MAX: usize = 256;
 
+/// The active logs together allocate at most the size of the tail cache, divided by this, ahead of their batches.
+const APPEND_BUFFERS_DIVISOR: usize = 4;
+
 /// Maximum number of failed logs that are reopened at once, in equal shares for the drives. On a full drive, a recovery may wait
 /// until space is freed, and must not keep other logs from opening.
 const REOPENING_MAX: usize = CONCURRENT_RECOVERIES_MAX / 2;
@@ -226,6 +229,9 @@ impl Partitions {
         let replica = self.replicas.get_mut(&id)?;
         replica.store.poll(progress, cx);
         self.activity.review(replica, cx.env);
+        let buffers_bytes = cx.env.settings.tail_cache_bytes / APPEND_BUFFERS_DIVISOR;
+        let log_bytes = buffers_bytes / self.activity.active_count().max(1);
+        replica.store.log.limit_buffer(log_bytes);
         Some(replica)
     }
 

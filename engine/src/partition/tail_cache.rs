@@ -57,19 +57,16 @@ impl TailCache {
         }
     }
 
-    /// Returns the overhead of the `bytes` of batches that end at `end`. Copies them if their buffer `is_shared`.
-    pub fn retain(&mut self, end: Offset, mut bytes: usize, is_shared: bool) -> usize {
+    /// Returns the overhead of the `bytes` of batches that end at `end`.
+    pub fn overhead_bytes(&self, end: Offset, mut bytes: usize) -> usize {
         let count = self.batches.partition_point(|batch| batch.end <= end);
         let mut overhead_bytes = 0;
-        for batch in self.batches.range_mut(..count).rev() {
+        for batch in self.batches.range(..count).rev() {
             if bytes < batch.bytes.len() {
                 break;
             }
             bytes -= batch.bytes.len();
             overhead_bytes += BATCH_OVERHEAD_BYTES;
-            if is_shared {
-                batch.bytes = Bytes::copy_from_slice(&batch.bytes);
-            }
         }
         overhead_bytes
     }
@@ -138,28 +135,5 @@ impl TailCache {
     /// The size of the cached batches. Takes time proportional to their number.
     pub fn bytes(&self) -> usize {
         self.batches.iter().map(|batch| batch.bytes.len()).sum()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn retained_batches_release_their_frame() {
-        let frame = Bytes::from_iter(0..100_u8);
-        let batches = (0..3).map(|index| TailBatch {
-            first: Offset(index as u64),
-            end: Offset(index as u64 + 1),
-            bytes: frame.slice(10 * index..10 * (index + 1)),
-        });
-        let mut cache = TailCache {
-            batches: batches.collect(),
-        };
-        assert_eq!(cache.retain(Offset(1), 10, true), BATCH_OVERHEAD_BYTES);
-        assert!(!frame.is_unique());
-        assert_eq!(cache.retain(Offset(3), 20, true), 2 * BATCH_OVERHEAD_BYTES);
-        assert!(frame.is_unique());
-        assert_eq!(cache.batches[2].bytes, frame[20..30]);
     }
 }

@@ -41,8 +41,8 @@ const _: () = {
     assert!(payload_bytes > limits::FETCH_BYTES_MAX + BATCH_BYTES_MAX);
 };
 
-/// A payload of up to this many bytes is copied, because a system call sends a limited number of buffers.
-const COPIED_BYTES_MAX: usize = 2 << 10;
+/// The headers of many frames share a buffer of this size.
+const HEADERS_BUFFER_BYTES: usize = 4 << 10;
 
 /// A topic id and a partition number.
 type WirePartitionId = ([u8; 16], u32);
@@ -226,21 +226,15 @@ impl Frames {
             )));
         }
         self.bytes += LENGTH_BYTES + length;
-        let copied = payload
-            .iter()
-            .map(Bytes::len)
-            .filter(|bytes| *bytes <= COPIED_BYTES_MAX);
-        self.buffer
-            .reserve(2 * LENGTH_BYTES + self.header.len() + copied.sum::<usize>());
+        if self.buffer.capacity() - self.buffer.len() < 2 * LENGTH_BYTES + self.header.len() {
+            self.buffer.reserve(HEADERS_BUFFER_BYTES);
+        }
         self.buffer.put_u32_le(length as u32);
         self.buffer.put_u32_le(self.header.len() as u32);
         self.buffer.put_slice(&self.header);
-        for part in payload {
-            if part.len() <= COPIED_BYTES_MAX {
-                self.buffer.put_slice(&part);
-            } else {
-                self.parts.extend([self.buffer.split().freeze(), part]);
-            }
+        if !payload.is_empty() {
+            self.parts.push(self.buffer.split().freeze());
+            self.parts.extend(payload);
         }
         Ok(())
     }
@@ -600,9 +594,7 @@ pub(super) mod tests {
         let mut sent = messages();
         for mut message in messages() {
             match &mut message.body {
-                PeerBody::Append(append) => {
-                    append.batches = vec![vec![7; COPIED_BYTES_MAX + 1].into()]
-                }
+                PeerBody::Append(append) => append.batches = vec![vec![7; 3_000].into()],
                 PeerBody::Acknowledge(ack) => ack.lacks_space = true,
                 _ => {}
             }

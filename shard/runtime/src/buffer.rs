@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -163,11 +162,6 @@ impl DirectBuffer {
         }
         Bytes::from_owner(self).slice(range)
     }
-
-    /// The underlying memory.
-    pub(super) fn memory(&self) -> &IoMemory {
-        &self.memory
-    }
 }
 
 impl AsRef<[u8]> for DirectBuffer {
@@ -184,34 +178,5 @@ impl fmt::Debug for DirectBuffer {
             self.length,
             self.capacity()
         )
-    }
-}
-
-/// An immutable buffer of whole blocks that can be shared by several writes.
-#[derive(Clone, Debug)]
-pub struct FilledBuffer {
-    buffer: Arc<DirectBuffer>,
-}
-
-impl From<DirectBuffer> for FilledBuffer {
-    /// Freezes the buffer.
-    ///
-    /// # Panics
-    /// If its length is zero or not a multiple of [`BLOCK_BYTES`].
-    fn from(buffer: DirectBuffer) -> Self {
-        assert!(
-            buffer.length > 0 && buffer.length.is_multiple_of(BLOCK_BYTES),
-            "write length {} is not a positive multiple of the block size",
-            buffer.length
-        );
-        Self {
-            buffer: Arc::new(buffer),
-        }
-    }
-}
-
-impl FilledBuffer {
-    pub(super) fn buffer(&self) -> &DirectBuffer {
-        &self.buffer
     }
 }

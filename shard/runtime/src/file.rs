@@ -2,7 +2,8 @@
 
 use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
-use std::io::{self, IoSlice};
+use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -11,12 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use rustix::fs::{FallocateFlags, fallocate};
-use rustix::io::{Errno, ReadWriteFlags, pread, pwrite, pwritev2, retry_on_intr};
+use rustix::io::{Errno, pread, retry_on_intr};
 
 use crate::backend::IoBackend;
 use crate::blocking_pool::disk_io;
-use crate::buffer::{BLOCK_BYTES, BUFFER_BYTES_MAX, DirectBuffer, FilledBuffer};
+use crate::buffer::{BLOCK_BYTES, BUFFER_BYTES_MAX, DirectBuffer};
 use crate::core::{blocking, sleep};
+use crate::filled_buffer::FilledBuffer;
 use crate::ring::{Operation, Resources, active_backend};
 
 /// Maximum attempts at a read that returns too few bytes before the end of the file.
@@ -236,13 +238,10 @@ impl DirectFile {
             position.is_multiple_of(BLOCK_BYTES as u64),
             "unaligned write at position {position}"
         );
-        let expected = content.buffer().len();
+        let expected = content.bytes();
         let written = if active_backend() == IoBackend::Epoll {
             let file = Arc::clone(&self.file);
-            disk_io(move || {
-                write_blocking(&file, content.buffer().as_slice(), position, is_durable)
-            })
-            .await
+            disk_io(move || write_blocking(&file, &content, position, is_durable)).await
         } else {
             let submit = || Operation::write(&self.file, content.clone(), position, is_durable);
             retry_if_canceled(submit(), |_| submit()).await.0
@@ -290,16 +289,37 @@ impl DirectFile {
 }
 
 /// The blocking equivalent of [`Operation::write`].
-fn write_blocking(file: &File, bytes: &[u8], position: u64, is_durable: bool) -> io::Result<usize> {
+#[allow(unsafe_code)]
+fn write_blocking(
+    file: &File,
+    content: &FilledBuffer,
+    position: u64,
+    is_durable: bool,
+) -> io::Result<usize> {
+    let extents = content.extents();
+    let write = |flags| {
+        let descriptor = file.as_raw_fd();
+        let vectors = extents.as_ptr().cast();
+        let count = extents.len() as libc::c_int;
+        let position = position as libc::off_t;
+        // SAFETY: the extents have the layout of `iovec`, and the kernel only reads their memory, which `content` keeps alive.
+        let written = unsafe {
+            match flags {
+                0 => libc::pwritev(descriptor, vectors, count, position),
+                _ => libc::pwritev2(descriptor, vectors, count, position, flags),
+            }
+        };
+        usize::try_from(written)
+            .map_err(|_| Errno::from_io_error(&io::Error::last_os_error()).unwrap_or(Errno::IO))
+    };
     if is_durable {
-        let slices = [IoSlice::new(bytes)];
-        match retry_on_intr(|| pwritev2(file, &slices, position, ReadWriteFlags::DSYNC)) {
+        match retry_on_intr(|| write(libc::RWF_DSYNC)) {
             // The kernel or sandbox lacks per-write flags, and nothing was written.
             Err(Errno::NOSYS | Errno::OPNOTSUPP) => {}
             result => return Ok(result?),
         }
     }
-    let written = retry_on_intr(|| pwrite(file, bytes, position))?;
+    let written = retry_on_intr(|| write(0))?;
     if is_durable {
         file.sync_data()?;
     }

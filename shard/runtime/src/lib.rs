@@ -29,6 +29,7 @@ pub mod directory;
 pub mod directory_sync;
 mod epoll;
 pub mod file;
+mod filled_buffer;
 pub mod http;
 mod memory;
 pub mod dns;
@@ -56,7 +57,7 @@ pub use affinity::{check_locked_memory, confine_threads};
 pub use allocator::IoAllocator;
 pub use backend::IoBackend;
 pub use blocking_pool::DrivePools;
-pub use buffer::{BLOCK_BYTES, DirectBuffer, FilledBuffer};
+pub use buffer::{BLOCK_BYTES, DirectBuffer};
 pub use core::{
     CoreHandle, CoreOptions, Task, blocking, run_core, sleep, spawn_background, spawn_local,
     timeout, yield_now,
@@ -64,6 +65,7 @@ pub use core::{
 pub use direct_io::{DirectIoAlignment, probe_direct_io};
 pub use directory::nearest_existing_directory;
 pub use file::{DirectFile, SyncMode};
+pub use filled_buffer::FilledBuffer;
 pub use probe::{RingCapabilities, check_io_uring, probe_io_uring};
 pub use ring::{active_backend, isolate_drives};
 pub use socket::SegmentCounters;

@@ -34,8 +34,8 @@ use slab::Slab;
 use socket2::Socket;
 
 use crate::backend::IoBackend;
-use crate::buffer::FilledBuffer;
 use crate::epoll::Epoll;
+use crate::filled_buffer::{Extent, FilledBuffer};
 use crate::memory::IoMemory;
 use crate::thread_bound::ThreadBound;
 
@@ -587,16 +587,21 @@ impl Operation {
     ) -> Self {
         let descriptor = Fd(file.as_raw_fd());
         let flags = if is_durable { libc::RWF_DSYNC } else { 0 };
-        let memory = content.buffer().memory();
-        let length = content.buffer().len() as u32;
-        let start = memory.start().as_ptr().cast_const();
         Self::new(|ring| {
-            let entry = if ring.registered.contains(&(start as usize)) {
-                let write = opcode::WriteFixed::new(descriptor, start, length, 0);
-                write.offset(position).rw_flags(flags).build()
-            } else {
-                let write = opcode::Write::new(descriptor, start, length);
-                write.offset(position).rw_flags(flags).build()
+            let entry = match content.extents() {
+                &[Extent { address, bytes }]
+                    if ring.registered.contains(&address)
+                        && address + bytes <= ring.registered.end =>
+                {
+                    let start = std::ptr::with_exposed_provenance(address);
+                    let write = opcode::WriteFixed::new(descriptor, start, bytes as u32, 0);
+                    write.offset(position).rw_flags(flags).build()
+                }
+                extents => {
+                    let count = extents.len() as u32;
+                    let write = opcode::Writev::new(descriptor, extents.as_ptr().cast(), count);
+                    write.offset(position).rw_flags(flags).build()
+                }
             };
             let entry = entry.flags(ring.write_flags);
             ring.enqueue(Resources::Write(Arc::clone(file), content), entry)

@@ -156,8 +156,8 @@ pub(super) const BYTES_PER_YIELD: usize = 512 << 10;
 /// System calls that one direction makes without waiting before it yields.
 const CALLS_PER_YIELD: u32 = 64;
 
-/// Maximum number of buffers in one vectored send.
-pub(super) const PARTS_PER_CALL: usize = 64;
+/// Maximum number of buffers in one vectored send (`IOV_MAX`).
+pub(super) const PARTS_PER_CALL: usize = 1_024;
 
 /// The work that one direction may do before it yields to the reactor.
 struct Budget {

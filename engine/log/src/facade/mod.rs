@@ -528,28 +528,34 @@ impl Log {
         }
     }
 
-    /// Stages batches whose offsets and epochs were assigned by the leader. [`Log::flush`] writes them.
+    /// Limits the memory that the log may allocate ahead of its batches, in bytes. An idle log forgets the limit, and
+    /// allocates nothing until it gets one.
+    pub fn limit_buffer(&mut self, bytes: usize) {
+        self.writer.limit_buffer(bytes);
+    }
+
+    /// Stages a batch whose offset and epoch were assigned by the leader. [`Log::flush`] writes it. Returns the staged
+    /// bytes, which are a copy unless the batch is large.
     ///
-    /// The caller must have validated each batch's magic, length, CRC and place in the log.
+    /// The caller must have validated the batch's magic, length, CRC and place in the log.
     /// `append_time_ms` is the leader's append time, and is ignored if it is earlier than the last
     /// one.
     ///
     /// # Panics
-    /// If the phase is not `Ready`, the offsets do not continue from [`Log::end`], or a batch's
+    /// If the phase is not `Ready`, the offsets do not continue from [`Log::end`], or the batch's
     /// epoch does not match the history.
     pub fn append_replicated(
         &mut self,
-        batches: impl IntoIterator<Item = (BatchHeader, Bytes)>,
+        header: &BatchHeader,
+        bytes: Bytes,
         append_time_ms: u64,
         now: Now,
-    ) {
+    ) -> Bytes {
         self.store.status.assert_ready("append");
         self.store.segments.advance_append_time(append_time_ms);
-        for (header, bytes) in batches {
-            self.checkpointer.on_appended(&bytes);
-            self.writer.replicate(&header, bytes, now, &mut self.store);
-            self.needs_flush = true;
-        }
+        self.checkpointer.on_appended(&bytes);
+        self.needs_flush = true;
+        self.writer.replicate(header, bytes, now, &mut self.store)
     }
 
     /// Reads complete batches below `up_to`, starting with the one that contains `offset`.

@@ -7,9 +7,10 @@ use alloc::vec::Vec;
 
 use bytes::{Buf, BufMut, Bytes};
 use corelog_base::corruption::Corruption;
-use corelog_base::disk::{FileId, LogFile};
+use corelog_base::disk::{FileId, LogFile, OperationId};
 use corelog_base::ids::{Offset, PartitionId, PartitionIndex, Position, TopicId};
 use corelog_base::limits::BLOCK_BYTES;
+use corelog_batch::CrcShift;
 
 use crate::frame::{self, Format, FrameError};
 
@@ -130,37 +131,56 @@ fn corrupt(file: FileId, position: usize, reason: impl Into<String>) -> Corrupti
     }
 }
 
-/// Encodes the records of one durable write.
-pub(super) struct GroupBuilder(Vec<u8>);
+/// The bytes at `position` of a segment. A record without bytes cancels the partition's earlier records.
+#[derive(Debug)]
+pub(super) struct Record {
+    pub partition: PartitionId,
+    /// The append, or `None` for a cancellation.
+    pub operation: Option<OperationId>,
+    pub base: Offset,
+    pub position: u64,
+    pub parts: Vec<Bytes>,
+    /// The CRC-32C of `parts`.
+    pub crc: u32,
+    /// The encoded size.
+    pub bytes: usize,
+}
 
-impl GroupBuilder {
-    pub fn new(record_bytes: usize) -> Self {
-        let mut bytes = Vec::with_capacity(GROUP_HEADER_BYTES + record_bytes);
-        bytes.resize(GROUP_HEADER_BYTES, 0);
-        Self(bytes)
+/// The buffers of one durable write. They include the `parts` of the records, which are taken, but neither copied nor read.
+pub(super) fn encode_group(
+    records: &mut [Record],
+    header: Header,
+    position: u64,
+    sequence: u64,
+) -> Vec<Bytes> {
+    let mut headers = Vec::with_capacity(GROUP_HEADER_BYTES + records.len() * RECORD_HEADER_BYTES);
+    headers.put_u64(header.tag(position));
+    headers.put_u32(0);
+    headers.put_u32(records.iter().map(|record| record.bytes as u32).sum());
+    headers.put_u64(sequence);
+    let mut crc = crc32c::crc32c(&headers[12..]);
+    for record in records.iter() {
+        let start = headers.len();
+        let length = record.bytes - RECORD_HEADER_BYTES;
+        headers.put_slice(record.partition.topic.bytes());
+        headers.put_u32(record.partition.partition.0);
+        headers.put_u64(record.base.get());
+        headers.put_u32(u32::try_from(record.position).expect("segment exceeds 4 GiB"));
+        headers.put_u32(length as u32);
+        crc = crc32c::crc32c_append(crc, &headers[start..]);
+        crc = CrcShift::for_length(length).combine(crc, record.crc);
     }
+    headers[8..12].copy_from_slice(&crc.to_be_bytes());
 
-    /// Adds the bytes at `position` of a segment. A record without bytes cancels the partition's earlier records.
-    pub fn push(&mut self, partition: PartitionId, base: Offset, position: u64, parts: &[Bytes]) {
-        let length: usize = parts.iter().map(Bytes::len).sum();
-        self.0.put_slice(partition.topic.bytes());
-        self.0.put_u32(partition.partition.0);
-        self.0.put_u64(base.get());
-        self.0
-            .put_u32(u32::try_from(position).expect("segment exceeds 4 GiB"));
-        self.0.put_u32(length as u32);
-        parts.iter().for_each(|part| self.0.put_slice(part));
+    let mut headers = Bytes::from(headers);
+    let count: usize = records.iter().map(|record| 1 + record.parts.len()).sum();
+    let mut parts = Vec::with_capacity(1 + count);
+    parts.push(headers.split_to(GROUP_HEADER_BYTES));
+    for record in records {
+        parts.push(headers.split_to(RECORD_HEADER_BYTES));
+        parts.append(&mut record.parts);
     }
-
-    pub fn finish(mut self, header: Header, position: u64, sequence: u64) -> Bytes {
-        let length = (self.0.len() - GROUP_HEADER_BYTES) as u32;
-        self.0[..8].copy_from_slice(&header.tag(position).to_be_bytes());
-        self.0[12..16].copy_from_slice(&length.to_be_bytes());
-        self.0[16..24].copy_from_slice(&sequence.to_be_bytes());
-        let crc = crc32c::crc32c(&self.0[12..]);
-        self.0[8..12].copy_from_slice(&crc.to_be_bytes());
-        self.0.into()
-    }
+    parts
 }
 
 /// The steps that restore the segments from the journal of one core. They can be repeated after a crash.

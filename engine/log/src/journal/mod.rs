@@ -47,7 +47,7 @@ use hashbrown::HashSet;
 use super::operations::SmallAppend;
 use super::{DiskQueue, IssuedRequest, OperationIds};
 pub use format::Replay;
-use format::{GroupBuilder, Header, Marker, RECORD_HEADER_BYTES};
+use format::{Header, Marker, RECORD_HEADER_BYTES, Record, encode_group};
 use partition::{Blocked, JournaledPartition};
 pub use set::Journals;
 use turns::Turns;
@@ -114,18 +114,6 @@ pub struct JournalCounters {
     pub overflows: u64,
     /// Failed writes of groups, headers and tails.
     pub failures: u64,
-}
-
-#[derive(Debug)]
-struct Record {
-    partition: PartitionId,
-    /// The append, or `None` for a cancellation.
-    operation: Option<OperationId>,
-    base: Offset,
-    position: u64,
-    parts: Vec<Bytes>,
-    /// The encoded size.
-    bytes: usize,
 }
 
 /// A number of flushes and their total size.
@@ -351,7 +339,7 @@ impl Journal {
         &mut self,
         operation: OperationId,
         request: &mut DiskRequest,
-        SmallAppend { from, is_tiny }: SmallAppend,
+        SmallAppend { from, crc, is_tiny }: SmallAppend,
         (is_shared, now): (bool, Monotonic),
         blocked: &mut Vec<PartitionId>,
     ) -> bool {
@@ -447,6 +435,7 @@ impl Journal {
             base,
             position: from,
             parts,
+            crc,
             bytes,
         });
         true
@@ -491,6 +480,7 @@ impl Journal {
                 base: Offset::ZERO,
                 position: 0,
                 parts: Vec::new(),
+                crc: 0,
                 bytes: RECORD_HEADER_BYTES,
             });
         }
@@ -677,14 +667,11 @@ impl Journal {
         invariant_eq!(6, self.setup, Setup::Done);
         let generation = self.generation;
         let position = self.position;
-        let mut group = GroupBuilder::new(self.queued_bytes.min(GROUP_BYTES));
         let mut records = Vec::with_capacity(self.queued.len());
         let mut bytes = 0;
         while bytes < GROUP_BYTES
-            && let Some(mut record) = self.queued.pop_front()
+            && let Some(record) = self.queued.pop_front()
         {
-            let parts = core::mem::take(&mut record.parts);
-            group.push(record.partition, record.base, record.position, &parts);
             if record.operation.is_some() {
                 self.has_data = true;
                 self.partition(record.partition).generation = Some(generation);
@@ -693,16 +680,15 @@ impl Journal {
             records.push(record);
         }
         let (file, header) = self.file(generation);
-        let content = group.finish(header, position, self.sequence);
-        self.queued_bytes -= bytes;
-        let group_bytes = (content.len() as u64).next_multiple_of(BLOCK);
-        self.position += group_bytes;
-        self.turns.on_group(group_bytes);
         let request = DiskRequest::Write {
             file,
             position: Position(position),
-            parts: vec![content],
+            parts: encode_group(&mut records, header, position, self.sequence),
         };
+        let group_bytes = request.device_bytes();
+        self.queued_bytes -= bytes;
+        self.position += group_bytes;
+        self.turns.on_group(group_bytes);
         let task = Task::Group {
             generation,
             position,

@@ -88,6 +88,7 @@ impl Core {
 
     fn submit(&mut self, log: usize, request: DiskRequest, is_small: bool) {
         let from = self.logs[log].durable.len() as u64;
+        let crc = crc32c::crc32c(&self.logs[log].possible[from as usize..]);
         let is_tiny = self.logs[log].is_tiny;
         self.logs[log].pending = Some(request.clone());
         self.step(|_, queue| {
@@ -96,7 +97,7 @@ impl Core {
             if is_small {
                 queue
                     .operations()
-                    .mark_small_append(SmallAppend { from, is_tiny });
+                    .mark_small_append(SmallAppend { from, crc, is_tiny });
             }
             0
         });

@@ -1,12 +1,10 @@
 //! Log guarantees that followers, promises and elections depend on.
 
-use std::vec::Vec;
-
 use bytes::Bytes;
 use corelog_base::disk::{DiskRequest, LogFile};
 use corelog_base::ids::{LeaderEpoch, Offset};
 
-use super::harness::{Harness, batch, crash_at_every_step, settings, stamp_batches};
+use super::harness::{Harness, batch, crash_at_every_step, replicate, settings, stamp_batches};
 use crate::{LogPhase, LogProgress, LogSettings};
 
 fn is_state_write(request: &DiskRequest) -> bool {
@@ -45,16 +43,14 @@ fn replicated_batches_keep_offsets_and_epochs() {
 #[test]
 fn append_time_follows_leader_and_never_decreases() {
     let mut harness = follower();
-    let mut append = |append_time_ms: u64, fill: Option<u8>| {
-        let batches: Vec<Bytes> = fill.map(|fill| batch(10, fill)).into_iter().collect();
-        let stamped = stamp_batches(harness.log.end(), LeaderEpoch(2), &batches);
-        harness.call(|log, now, _| log.append_replicated(stamped, append_time_ms, now));
+    let mut append = |append_time_ms: u64, fill: u8| {
+        let stamped = stamp_batches(harness.log.end(), LeaderEpoch(2), &[batch(10, fill)]);
+        harness.call(|log, now, _| replicate(log, stamped, append_time_ms, now));
         harness.log.last_append_ms()
     };
-    assert_eq!(append(9_000_000, Some(1)), 9_000_000);
-    assert_eq!(append(8_000_000, Some(2)), 9_000_000);
-    // A heartbeat also carries the append time.
-    assert_eq!(append(9_500_000, None), 9_500_000);
+    assert_eq!(append(9_000_000, 1), 9_000_000);
+    assert_eq!(append(8_000_000, 2), 9_000_000);
+    assert_eq!(append(9_500_000, 3), 9_500_000);
 }
 
 #[test]
@@ -62,7 +58,7 @@ fn append_time_follows_leader_and_never_decreases() {
 fn replicated_batch_after_gap_panics() {
     let mut harness = follower();
     let stamped = stamp_batches(Offset(4), LeaderEpoch(2), &[batch(10, 1)]);
-    harness.call(|log, now, _| log.append_replicated(stamped, 0, now));
+    harness.call(|log, now, _| replicate(log, stamped, 0, now));
 }
 
 #[test]
@@ -70,7 +66,7 @@ fn replicated_batch_after_gap_panics() {
 fn replicated_batch_of_unknown_epoch_panics() {
     let mut harness = follower();
     let stamped = stamp_batches(Offset(3), LeaderEpoch(4), &[batch(10, 1)]);
-    harness.call(|log, now, _| log.append_replicated(stamped, 0, now));
+    harness.call(|log, now, _| replicate(log, stamped, 0, now));
 }
 
 #[test]
@@ -378,7 +374,7 @@ fn old_batches_roll_by_their_append_times() {
     for elapsed_ms in [0, 1, age_ms - 1, age_ms, age_ms + 1] {
         let batches = [batch(10, 1), batch(10, 2)];
         let stamped = stamp_batches(harness.log.end(), LeaderEpoch(2), &batches);
-        harness.call(|log, now, _| log.append_replicated(stamped, first_ms + elapsed_ms, now));
+        harness.call(|log, now, _| replicate(log, stamped, first_ms + elapsed_ms, now));
         tick(&mut harness);
     }
     assert_eq!(harness.segments(), [0, 3, 9]);
@@ -390,7 +386,7 @@ fn old_batches_roll_by_their_append_times() {
 
     // A new leader does not wait for that.
     let stamped = stamp_batches(harness.log.end(), LeaderEpoch(2), &[batch(10, 1)]);
-    harness.call(|log, now, _| log.append_replicated(stamped, first_ms, now));
+    harness.call(|log, now, _| replicate(log, stamped, first_ms, now));
     tick(&mut harness);
     harness.call(|log, _, queue| log.begin_epoch(LeaderEpoch(5), queue));
     tick(&mut harness);

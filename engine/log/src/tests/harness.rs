@@ -322,7 +322,7 @@ impl Harness {
         }
         let append_time_ms = self.now_ms;
         self.call(|log, now, queue| {
-            log.append_replicated(stamped, append_time_ms, now);
+            replicate(log, stamped, append_time_ms, now);
             log.flush(queue)
         });
     }
@@ -490,6 +490,13 @@ impl Harness {
                 _ => None,
             })
             .collect()
+    }
+}
+
+/// Stages batches as a follower does.
+pub fn replicate(log: &mut Log, batches: Vec<(BatchHeader, Bytes)>, append_time_ms: u64, now: Now) {
+    for (header, bytes) in batches {
+        log.append_replicated(&header, bytes, append_time_ms, now);
     }
 }
 

@@ -16,10 +16,13 @@ use corelog_batch::compaction::{empty_batch, is_placeholder, placeholder};
 
 use super::message::{Append, Reset};
 use crate::ids::{LeaderEpoch, LogId, Offset};
-use crate::limits::{BATCH_BYTES_MAX, HISTORY_ENTRIES_MAX};
+use crate::limits::{BATCH_BYTES_MAX, HISTORY_ENTRIES_MAX, SHARED_FRAME_BYTES_MAX};
 use crate::log::{EpochStart, LogStart, Preceding};
 use crate::producer::ProducerTable;
 use crate::time::Monotonic;
+
+/// An append reserves space for one batch per KiB, but at most this many.
+const BATCHES_RESERVED_MAX: usize = 32;
 
 /// A validated append or reset, which a follower queues until it is applied.
 #[derive(Debug)]
@@ -52,6 +55,7 @@ pub struct LeaderMessage {
     pub steps: usize,
     /// The message has no batches, so the leader expects an immediate response.
     pub is_probe: bool,
+    is_detached: bool,
     /// For a reset, the producer table at the new log start.
     pub reset: Option<ProducerTable>,
 }
@@ -125,7 +129,9 @@ impl LeaderMessage {
             append.log_start_offset.offset,
             append.high_watermark,
         ])?;
-        let mut batches = VecDeque::new();
+        let payload_bytes: usize = append.batches.iter().map(Bytes::len).sum();
+        let mut batches =
+            VecDeque::with_capacity(payload_bytes.div_ceil(1 << 10).min(BATCHES_RESERVED_MAX));
         let mut expected = append.preceding;
         let mut bytes = 0;
         for chunk in append.batches {
@@ -158,6 +164,7 @@ impl LeaderMessage {
             stale_epochs_removed: false,
             steps: 0,
             is_probe: batches.is_empty(),
+            is_detached: false,
             epoch: append.epoch,
             history: append.history,
             preceding: append.preceding,
@@ -202,6 +209,7 @@ impl LeaderMessage {
             stale_epochs_removed: false,
             steps: 0,
             is_probe: true,
+            is_detached: false,
             epoch: reset.epoch,
             history: reset.history,
             preceding: start,
@@ -243,6 +251,15 @@ impl LeaderMessage {
                 offset: at,
                 epoch: Some(batch.epoch),
             };
+        }
+    }
+
+    /// Copies the batches of a message that has to wait, once. They would keep the link's whole receive buffer in memory.
+    pub fn detach(&mut self) {
+        if !core::mem::replace(&mut self.is_detached, true) && self.bytes < SHARED_FRAME_BYTES_MAX {
+            for batch in &mut self.batches {
+                batch.bytes = Bytes::copy_from_slice(&batch.bytes);
+            }
         }
     }
 

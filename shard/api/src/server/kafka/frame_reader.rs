@@ -1,4 +1,4 @@
-//! Reads request frames from a stream, each into its own exactly sized buffer.
+//! Reads request frames from a stream, each into its own buffer.
 
 use std::time::Duration;
 
@@ -23,15 +23,20 @@ const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 /// for too long.
 const PROGRESS_BYTES_MIN: usize = 30 * (256 << 10);
 
-/// Read size while the frame length is unknown. A small request needs only one read, and little of
-/// a large request is copied.
+/// The size of the connection's buffer.
 const RECEIVE_BYTES: usize = 4 << 10;
+
+/// Read size while the frame length is unknown. These bytes are copied to the frame, and end before the records of a publish.
+const HEAD_BYTES: usize = 128;
 
 const PREFIX_BYTES: usize = 4;
 
 /// Memory is reserved for at most this multiple of the bytes received, because announcing a length costs
 /// the sender nothing.
 const RESERVE_FACTOR: usize = 8;
+
+/// This much of a frame is reserved at once, so that most take one read.
+const RESERVE_BYTES_MIN: usize = 16 << 10;
 
 /// The rest of a larger frame's buffer is allocated only after this many bytes have arrived.
 const INITIAL_ALLOCATION_BYTES: usize = 1 << 20;
@@ -66,7 +71,7 @@ impl FrameReader {
             return Ok(length);
         }
         while self.end == self.start {
-            let Some(read) = timeout(IDLE_TIMEOUT, self.receive()).await else {
+            let Some(read) = timeout(IDLE_TIMEOUT, self.receive(HEAD_BYTES)).await else {
                 if is_idle() {
                     return Err(Disconnect::Idle);
                 }
@@ -74,7 +79,7 @@ impl FrameReader {
             };
             read?;
         }
-        self.fill(PREFIX_BYTES).await?;
+        self.fill(PREFIX_BYTES, HEAD_BYTES).await?;
         let mut prefix = [0; PREFIX_BYTES];
         prefix.copy_from_slice(&self.buffer[self.start..self.start + PREFIX_BYTES]);
         self.start += PREFIX_BYTES;
@@ -91,7 +96,7 @@ impl FrameReader {
     /// # Errors
     /// If the connection is closed, broken or too slow.
     pub async fn peek_api(&mut self, length: usize) -> Result<Option<ApiKey>, Disconnect> {
-        let key = self.fill(length.min(2)).await?.first_chunk();
+        let key = self.fill(length.min(2), HEAD_BYTES).await?.first_chunk();
         Ok(key.and_then(|key| ApiKey::from_code(i16::from_be_bytes(*key))))
     }
 
@@ -100,23 +105,23 @@ impl FrameReader {
     /// # Errors
     /// If the connection is closed, broken or too slow.
     pub async fn chunk(&mut self, count: usize) -> Result<&[u8], Disconnect> {
-        self.fill(1).await?;
+        self.fill(1, RECEIVE_BYTES).await?;
         let start = self.start;
         self.start = self.end.min(start + count);
         Ok(&self.buffer[start..self.start])
     }
 
-    /// Waits for the next `count` bytes without consuming them.
-    async fn fill(&mut self, count: usize) -> Result<&[u8], Disconnect> {
+    /// Waits for the next `count` bytes without consuming them. Each read is for at most `read_bytes`.
+    async fn fill(&mut self, count: usize, read_bytes: usize) -> Result<&[u8], Disconnect> {
         while self.end - self.start < count {
-            timeout(FRAME_TIMEOUT, self.receive())
+            timeout(FRAME_TIMEOUT, self.receive(read_bytes))
                 .await
                 .ok_or(Disconnect::SlowSender)??;
         }
         Ok(&self.buffer[self.start..self.start + count])
     }
 
-    async fn receive(&mut self) -> Result<(), Disconnect> {
+    async fn receive(&mut self, bytes_max: usize) -> Result<(), Disconnect> {
         if self.start == self.end {
             self.start = 0;
             self.end = 0;
@@ -125,7 +130,8 @@ impl FrameReader {
             self.end -= self.start;
             self.start = 0;
         }
-        match self.stream.read(&mut self.buffer[self.end..]).await? {
+        let limit = RECEIVE_BYTES.min(self.end + bytes_max);
+        match self.stream.read(&mut self.buffer[self.end..limit]).await? {
             0 => Err(Disconnect::ClientClosed),
             count => {
                 self.end += count;
@@ -146,7 +152,8 @@ impl FrameReader {
     ) -> Result<Bytes, Disconnect> {
         let buffered = (self.end - self.start).min(length);
         reservation.grow_to(read_target(buffered, length)).await;
-        let mut frame = BytesMut::with_capacity(length.min(INITIAL_ALLOCATION_BYTES));
+        let mut frame =
+            BytesMut::with_capacity((length + PREFIX_BYTES).min(INITIAL_ALLOCATION_BYTES));
         frame.extend_from_slice(&self.buffer[self.start..self.start + buffered]);
         self.start += buffered;
         while frame.len() < length {
@@ -156,11 +163,18 @@ impl FrameReader {
                 .await
                 .ok_or(Disconnect::SlowSender)??;
         }
+        if frame.len() > length {
+            self.start = 0;
+            self.end = frame.len() - length;
+            self.buffer[..self.end].copy_from_slice(&frame[length..]);
+            frame.truncate(length);
+        }
         reservation.finish();
         Ok(frame.freeze())
     }
 
-    /// Reads until `frame` holds at least `min_length` of its `length` bytes.
+    /// Reads until `frame` holds at least `min_length` of its `length` bytes. It may also read the next frame's prefix: a read that
+    /// returns less than it asked for shows that the socket is empty, which otherwise takes another system call.
     async fn read_at_least(
         &mut self,
         frame: &mut BytesMut,
@@ -170,11 +184,12 @@ impl FrameReader {
     ) -> Result<(), Disconnect> {
         while frame.len() < min_length {
             if frame.len() == frame.capacity() {
-                frame.reserve(length - frame.len());
+                frame.reserve(length + PREFIX_BYTES - frame.len());
             }
             let target = read_target(frame.len(), length);
             reservation.grow_to(target).await;
-            if self.stream.read_up_to(frame, target - frame.len()).await? == 0 {
+            let count = target + PREFIX_BYTES - frame.len();
+            if self.stream.read_up_to(frame, count).await? == 0 {
                 return Err(Disconnect::ClientClosed);
             }
         }
@@ -184,6 +199,6 @@ impl FrameReader {
 
 /// How much of a frame of `length` to reserve and read once `received` bytes have arrived.
 fn read_target(received: usize, length: usize) -> usize {
-    let ahead = (received * RESERVE_FACTOR).clamp(RECEIVE_BYTES, INITIAL_ALLOCATION_BYTES);
+    let ahead = (received * RESERVE_FACTOR).clamp(RESERVE_BYTES_MIN, INITIAL_ALLOCATION_BYTES);
     length.min(received + ahead)
 }
