@@ -42,6 +42,7 @@ pub struct Frame {
 pub struct Acknowledged {
     pub records: u64,
     pub batches: u64,
+    pub batch_bytes: u64,
     pub latencies: Latencies,
 }
 
@@ -50,6 +51,7 @@ struct SentRequest {
     sent_at_us: u64,
     records: u64,
     batches: u64,
+    batch_bytes: u64,
     is_answered: bool,
 }
 
@@ -113,12 +115,15 @@ impl Clients {
         }
         let mut frames = Vec::new();
         for (broker, by_partition) in by_leader {
-            let data = by_partition
-                .iter()
-                .map(|(partition, records)| PartitionProduceData {
+            let mut batch_bytes = 0;
+            let data = by_partition.iter().map(|(partition, records)| {
+                let batch = self.batch(producer, *partition, records, now);
+                batch_bytes += batch.len() as u64;
+                PartitionProduceData {
                     index: *partition as i32,
-                    records: self.batch(producer, *partition, records, now).into(),
-                });
+                    records: batch.into(),
+                }
+            });
             let request = ProduceRequest {
                 acks: -1,
                 timeout_ms: 30_000,
@@ -141,6 +146,7 @@ impl Clients {
                     id: self.last_id,
                     sent_at_us: now.monotonic.0,
                     batches: by_partition.len() as u64,
+                    batch_bytes,
                     records: by_partition.values().flatten().count() as u64,
                     is_answered: false,
                 });
@@ -264,6 +270,7 @@ impl Clients {
             let records = sent.records;
             self.acknowledged.records += records;
             self.acknowledged.batches += sent.batches;
+            self.acknowledged.batch_bytes += sent.batch_bytes;
             self.acknowledged
                 .latencies
                 .record_n(now.monotonic.0 - sent.sent_at_us, records);

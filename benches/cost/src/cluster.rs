@@ -18,12 +18,13 @@ use corelog_engine::request::{Request, RequestId, RequestResult};
 use corelog_engine::share::SubscriptionKind;
 use corelog_engine::tenant::DEFAULT_TENANT;
 use corelog_engine::time::{Monotonic, Now, Wall};
+use corelog_runtime::FilledBuffer;
 use corelog_tuning::workload::splitmix64;
 
 use crate::clients::{Clients, Connection, Frame};
 use crate::core::{Core, DIRECT_FLAG, Input, Output};
 use crate::disk::Disk;
-use crate::meter::Profile;
+use crate::meter::{Profile, count_copies};
 use crate::{Counts, Report, Scenario, TOPIC};
 
 const DISK_US: u64 = 50;
@@ -33,8 +34,11 @@ const ZONES: u32 = 3;
 const STARTUP_US: u64 = 2_000_000;
 /// Lets the last records reach the consumers.
 const DRAIN_US: u64 = 100_000;
-/// Small enough for hundreds of cores in one process, and for eviction to begin during the warm-up.
-const TAIL_CACHE_BYTES: usize = 4 << 20;
+/// For each replica of a core. Small enough for hundreds of cores in one process, and for eviction to begin during the warm-up.
+const TAIL_CACHE_BYTES: usize = 1 << 20;
+const TAIL_CACHE_BYTES_MIN: usize = 4 << 20;
+/// The period in which a burst of writes is measured.
+const WINDOW_US: u64 = 100_000;
 /// The wall-clock time at the start, in milliseconds.
 const EPOCH_MS: u64 = 1_700_000_000_000;
 
@@ -66,6 +70,8 @@ pub struct Cluster {
     is_producing: bool,
     profile: Profile,
     outputs: Vec<Output>,
+    /// The bytes that each broker has written in each period of [`WINDOW_US`].
+    written: Vec<BTreeMap<u64, u64>>,
     /// The core and the id of each call in flight.
     calls: BTreeMap<RequestId, (usize, CallId)>,
     /// The responses that [`Self::take_reply`] has yet to return.
@@ -101,6 +107,7 @@ impl Cluster {
             is_producing: true,
             profile: Profile::Off,
             outputs: Vec::with_capacity(1 << 12),
+            written: vec![BTreeMap::new(); scenario.brokers as usize],
             calls: BTreeMap::new(),
             replies: BTreeMap::new(),
         };
@@ -120,9 +127,11 @@ impl Cluster {
     }
 
     fn start_core(&mut self, broker: BrokerId, core: CoreIndex, disk: Disk) {
+        let cores = self.scenario.brokers * u32::from(self.scenario.cores);
+        let replicas = (ZONES * self.scenario.partitions / cores) as usize;
         let mut settings = CoreSettings {
             incarnation: incarnation(broker),
-            tail_cache_bytes: TAIL_CACHE_BYTES,
+            tail_cache_bytes: TAIL_CACHE_BYTES_MIN.max(replicas * TAIL_CACHE_BYTES),
             ..CoreSettings::new(broker, core)
         };
         // The scrubber's reads depend on the time that passes, and not on the load.
@@ -142,6 +151,7 @@ impl Cluster {
             .iter_mut()
             .for_each(|core| core.counts = Counts::default());
         self.clients.acknowledged = Default::default();
+        self.written.fill(BTreeMap::new());
         self.profile = profile;
         let unflushed = Vec::from_iter(
             self.cores
@@ -164,10 +174,21 @@ impl Cluster {
         let by_allocations = |index: &usize| self.cores[*index].counts.allocations;
         let busiest_core = (0..self.cores.len()).max_by_key(by_allocations).unwrap();
         let acknowledged = &self.clients.acknowledged;
+        let peak_percent = |windows: &BTreeMap<u64, u64>| {
+            let peak = windows.values().max()?;
+            (100 * peak * duration_us / WINDOW_US).checked_div(windows.values().sum())
+        };
         Report {
             records: acknowledged.records,
             batches: acknowledged.batches,
+            batch_bytes: acknowledged.batch_bytes,
             duration_us,
+            peak_write_percent: self
+                .written
+                .iter()
+                .filter_map(peak_percent)
+                .max()
+                .unwrap_or(0),
             ack_p99_us: acknowledged.latencies.at_quantile(0.99),
             total,
             cores_with_replicas,
@@ -303,9 +324,10 @@ impl Cluster {
             metered.counts.wakeups += u64::from(metered.awake_at_us < self.now_us);
             metered.awake_at_us = self.now_us;
         }
-        metered.counts.allocations += self
-            .profile
-            .measure(index, || metered.core.handle(input, now, &mut outputs));
+        metered.counts.copied_bytes += count_copies(|| {
+            let handle = || metered.core.handle(input, now, &mut outputs);
+            metered.counts.allocations += self.profile.measure(index, handle);
+        });
         for output in outputs.drain(..) {
             self.perform(index, output);
         }
@@ -321,6 +343,12 @@ impl Cluster {
                 let bytes = request.device_bytes();
                 counts.disk_writes += u64::from(bytes > 0);
                 counts.disk_bytes += bytes;
+                let windows = &mut self.written[index / usize::from(self.scenario.cores)];
+                *windows.entry(self.now_us / WINDOW_US).or_default() += bytes;
+                if let DiskRequest::Write { parts, .. } = &request {
+                    let parts = parts.clone();
+                    counts.copied_bytes += count_copies(|| drop(FilledBuffer::gather(parts)));
+                }
                 let after_us = match request {
                     DiskRequest::Yield { .. } => 0,
                     _ => DISK_US,
@@ -348,7 +376,7 @@ impl Cluster {
                 messages,
             } => {
                 counts.peer_messages += messages;
-                let input = Input::Frames(parts.concat());
+                let input = Input::Frames(parts.concat().into());
                 self.schedule(
                     ONE_WAY_US,
                     Scheduled::Core(self.index_of(broker, core), input),

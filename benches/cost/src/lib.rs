@@ -4,7 +4,7 @@
 //! in 50 µs, a network round trip takes 0.5 ms, and computation takes no time. Cores therefore never fall behind, so that only
 //! deliberate waiting combines work. The same [`Scenario`] always gives the same [`Report`].
 //!
-//! `core` stands in for the shard. Sockets, the reactor, quotas and the copy into a disk buffer are not part of the counts.
+//! `core` stands in for the shard. Sockets, the reactor and quotas are not part of the counts, and the buffers of disk writes only of the copies.
 //!
 //! A [`Situation`] instead counts what the delivery of a message to an ordered share group costs.
 //!

@@ -1,8 +1,9 @@
-//! Counts the allocations of the current thread, and controls callgrind.
+//! Counts the allocations and copies of the current thread, and controls callgrind.
 #![allow(unsafe_code)]
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
+use std::ffi::c_void;
 
 use tikv_jemallocator::Jemalloc;
 
@@ -10,6 +11,9 @@ use tikv_jemallocator::Jemalloc;
 const DUMP_STATS: usize = 0x4354_0000;
 const TOGGLE_COLLECT: usize = DUMP_STATS + 2;
 const START_INSTRUMENTATION: usize = DUMP_STATS + 4;
+
+/// Smaller copies are moves of structs, and not of records.
+const COUNTED_COPY_BYTES_MIN: usize = 768;
 
 /// The cores whose instructions callgrind collects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +27,31 @@ struct CountingAllocator;
 
 thread_local! {
     static ALLOCATIONS: Cell<u64> = const { Cell::new(0) };
+    static COPIED_BYTES: Cell<u64> = const { Cell::new(0) };
+}
+
+unsafe extern "C" {
+    fn memmove(to: *mut c_void, from: *const c_void, bytes: usize) -> *mut c_void;
+}
+
+/// Takes the place of the C library's function in this program.
+///
+/// # Safety
+/// As for `memcpy`.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn memcpy(to: *mut c_void, from: *const c_void, bytes: usize) -> *mut c_void {
+    if bytes >= COUNTED_COPY_BYTES_MIN {
+        COPIED_BYTES.set(COPIED_BYTES.get() + bytes as u64);
+    }
+    // SAFETY: `memmove` requires less of its arguments than `memcpy`.
+    unsafe { memmove(to, from, bytes) }
+}
+
+/// Runs `work`, and returns the bytes that it has copied.
+pub fn count_copies(work: impl FnOnce()) -> u64 {
+    let before = COPIED_BYTES.get();
+    work();
+    COPIED_BYTES.get() - before
 }
 
 // SAFETY: every call is forwarded unchanged.

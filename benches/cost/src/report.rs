@@ -24,6 +24,8 @@ pub struct Counts {
     pub wakeups: u64,
     /// Heap allocations.
     pub allocations: u64,
+    /// The bytes of large copies in user space, including those into the buffers of disk writes.
+    pub copied_bytes: u64,
 }
 
 impl Counts {
@@ -35,10 +37,11 @@ impl Counts {
         self.core_messages += other.core_messages;
         self.wakeups += other.wakeups;
         self.allocations += other.allocations;
+        self.copied_bytes += other.copied_bytes;
     }
 
     /// Each count with its name.
-    pub fn named(&self) -> [(&'static str, u64); 6] {
+    pub fn named(&self) -> [(&'static str, u64); 7] {
         [
             ("disk writes", self.disk_writes),
             ("disk bytes", self.disk_bytes),
@@ -46,6 +49,7 @@ impl Counts {
             ("core messages", self.core_messages),
             ("wakeups", self.wakeups),
             ("allocations", self.allocations),
+            ("copied bytes", self.copied_bytes),
         ]
     }
 }
@@ -57,10 +61,14 @@ pub struct Report {
     pub records: u64,
     /// The batches of those records.
     pub batches: u64,
+    /// Their size.
+    pub batch_bytes: u64,
     /// The virtual duration, in microseconds.
     pub duration_us: u64,
     /// The 99th percentile of the time from a produce request to its response, in microseconds.
     pub ack_p99_us: u64,
+    /// The most bytes that a broker has written in 100 ms, in percent of its mean.
+    pub peak_write_percent: u64,
     /// The sum over all cores.
     pub total: Counts,
     /// The number of cores that hold a replica.
@@ -84,6 +92,11 @@ impl Report {
         self.per_replica(self.total.disk_bytes) / RECORD_BYTES as f64
     }
 
+    /// The bytes copied in user space for each byte of a batch, per replica.
+    pub fn copies(&self) -> f64 {
+        self.total.copied_bytes as f64 / self.batch_bytes as f64 / REPLICAS
+    }
+
     /// The allocations of the busiest core, relative to the mean of the cores that hold a replica.
     pub fn imbalance(&self) -> f64 {
         let mean = self.with_replicas.allocations as f64 / self.cores_with_replicas as f64;
@@ -100,11 +113,14 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(
             f,
-            "{} records in {} batches; ack p99 {:.1} ms; the busiest core allocates {:.2} times the mean",
+            "{} records in {} batches; ack p99 {:.1} ms; the busiest core allocates {:.2} times the mean; \
+             {:.2} copies; the writes of 100 ms peak at {}% of their mean",
             self.records,
             self.batches,
             self.ack_p99_us as f64 / 1e3,
-            self.imbalance()
+            self.imbalance(),
+            self.copies(),
+            self.peak_write_percent
         )?;
         write!(
             f,

@@ -63,6 +63,27 @@ fn assert_requirements(report: &Report) {
         "{report}"
     );
     assert!(report.ack_p99_us < 15_000, "{report}");
+    assert!(report.copies() <= 2.0, "{report}");
+}
+
+/// The journal takes these writes, and begins a new generation about every three seconds.
+#[test]
+fn journaled_load_has_no_bursts_and_two_copies() {
+    let scenario = Scenario {
+        cores: 1,
+        partitions: 128,
+        rate: 10_000,
+        producers: 16,
+        consumers: 0,
+        warm_up_records: 30_000,
+        records: 40_000,
+        ..SMALL
+    };
+    let report = scenario.run();
+    assert!(report.write_amplification() > 2.0, "{report}");
+    assert!(report.peak_write_percent <= 300, "{report}");
+    // A flush also copies the block at which it ends, and those that lie in two chunks of the append buffer.
+    assert!(report.copies() < 2.1, "{report}");
 }
 
 #[test]

@@ -40,7 +40,7 @@ pub enum Input {
     Engine(Event),
     Request(Frame),
     /// The bytes of one write to a replication link.
-    Frames(Vec<u8>),
+    Frames(Bytes),
     Message(Message),
     Timer(Timer),
 }
@@ -170,7 +170,7 @@ impl Core {
                     _ => self.on_fetch(connection, &header, body, out),
                 }
             }
-            Input::Frames(bytes) => self.on_frames(&bytes),
+            Input::Frames(bytes) => self.on_frames(bytes),
             Input::Message(message) => self.on_message(message, out),
             Input::Timer(Timer::Tick) => {
                 if self.tick_at.take_if(|at| *at <= now.monotonic).is_some() {
@@ -191,10 +191,10 @@ impl Core {
         }
     }
 
-    fn on_frames(&mut self, mut bytes: &[u8]) {
-        while let Some(length) = replication::frame_length(bytes).unwrap() {
+    fn on_frames(&mut self, mut bytes: Bytes) {
+        while let Some(length) = replication::frame_length(&bytes).unwrap() {
             bytes.advance(LENGTH_BYTES);
-            match Event::Peer(replication::decode(bytes.copy_to_bytes(length)).unwrap()) {
+            match Event::Peer(replication::decode(bytes.split_to(length)).unwrap()) {
                 event if event.is_groupable() => self.received.push(event),
                 event => self.state.step(event, self.now, &mut self.effects),
             }
