@@ -17,8 +17,9 @@ const RECORD_INSTRUCTIONS: f64 = 1_460.0;
 const COUNTED_RECORD_BYTES: f64 = 1_000.0;
 const BATCH_INSTRUCTIONS: f64 = 7_960.0;
 const STEP_INSTRUCTIONS: f64 = 17_600.0;
-/// The CPU time of real brokers for each counted instruction, including the kernel, in seconds.
-pub(super) const INSTRUCTION_S: f64 = 0.85e-9;
+/// The CPU time of real brokers for each counted instruction, including the kernel, in seconds. It is from the slice with a
+/// consumer group (`docs/performance.md`, "The slice").
+pub(super) const INSTRUCTION_S: f64 = 1.35e-9;
 
 /// Up to this size, a write goes to the journal first, and later to its segment.
 const JOURNALED_BYTES_MAX: f64 = 24.0 * 1024.0;
