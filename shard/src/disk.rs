@@ -18,7 +18,8 @@ use corelog_runtime::buffer::BUFFER_BYTES_MAX;
 use corelog_runtime::directory::TEMP_SUFFIX;
 use corelog_runtime::directory_sync::Directories;
 use corelog_runtime::{
-    BLOCK_BYTES, DirectBuffer, DirectFile, FilledBuffer, SyncMode, clock, directory, yield_now,
+    BLOCK_BYTES, DirectBuffer, DirectFile, FilledBuffer, Reclaimer, SyncMode, clock, directory,
+    yield_now,
 };
 
 use crate::disk_queue::DiskOperation;
@@ -40,6 +41,7 @@ pub struct Disk {
     root: PathBuf,
     open: RefCell<OpenFiles>,
     directories: Directories,
+    reclaimer: Reclaimer,
     files_open_max: usize,
 }
 
@@ -57,6 +59,7 @@ impl Disk {
             root: root.to_path_buf(),
             open: RefCell::default(),
             directories: Directories::new(root),
+            reclaimer: Reclaimer::default(),
             files_open_max,
         }
     }
@@ -336,7 +339,9 @@ impl Disk {
         let paths = [from, to].map(|id| self.root.join(id.path()));
         // Otherwise this thread would close the last descriptor of the replaced file, and block while its blocks are freed.
         self.evict_file(&to);
-        let result = directory::rename(&paths[0], &paths[1]).await;
+        let rename = directory::rename(&paths[0], &paths[1]);
+        let replaced = self.segment_paths(to.partition, &[file]);
+        let result = self.reclaimer.free_after(replaced, rename).await;
         self.evict_file(&from);
         self.evict_file(&to);
         result
@@ -360,15 +365,24 @@ impl Disk {
     }
 
     async fn remove(&self, partition: PartitionId, files: &[LogFile]) -> io::Result<()> {
-        for file in files {
-            let id = FileId {
-                partition,
-                file: *file,
-            };
-            self.evict_file(&id);
-            directory::remove(&self.root.join(id.path())).await?;
-        }
-        directory::sync_removal(&self.partition_directory(&partition)).await
+        let removal = async {
+            for &file in files {
+                let id = FileId { partition, file };
+                self.evict_file(&id);
+                directory::remove(&self.root.join(id.path())).await?;
+            }
+            directory::sync_removal(&self.partition_directory(&partition)).await
+        };
+        let segments = self.segment_paths(partition, files);
+        self.reclaimer.free_after(segments, removal).await
+    }
+
+    fn segment_paths(&self, partition: PartitionId, files: &[LogFile]) -> Vec<PathBuf> {
+        files
+            .iter()
+            .filter(|file| matches!(file, LogFile::Segment(_)))
+            .map(|&file| self.root.join(FileId { partition, file }.path()))
+            .collect()
     }
 }
 
