@@ -83,7 +83,7 @@ fn journaled_load_has_no_bursts_and_two_copies() {
     assert!(report.write_amplification() > 2.0, "{report}");
     assert!(report.peak_write_percent <= 300, "{report}");
     // A flush also copies the block at which it ends, and those that lie in two chunks of the append buffer.
-    assert!(report.copies() < 2.1, "{report}");
+    assert!(report.copies() < 2.15, "{report}");
 }
 
 #[test]

@@ -6,7 +6,7 @@
 //!
 //! Invariants:
 //! 1. Only the number of copies depends on the layout, so addresses affect no decision.
-//! 2. A chunk is no larger than the limit, or than the bytes that the log has appended since it was idle.
+//! 2. A chunk is no larger than the limit, or than half of the bytes that the log has appended since it was idle.
 
 use bytes::BytesMut;
 use corelog_base::limits::BLOCK_BYTES;
@@ -15,7 +15,10 @@ use corelog_base::limits::BLOCK_BYTES;
 pub(super) const IN_PLACE_BYTES_MIN: usize = 64 << 10;
 
 /// Below this size, a chunk would not repay the block that its alignment takes.
-const CHUNK_BYTES_MIN: usize = 16 << 10;
+const CHUNK_BYTES_MIN: usize = 32 << 10;
+
+/// A chunk has space for at least this many batches like its first. No budget counts the end that remains unused.
+const CHUNK_BATCHES_MIN: usize = 8;
 
 /// The size at which the copy of the block between two chunks no longer matters.
 const CHUNK_BYTES_MAX: usize = (256 << 10) - BLOCK_BYTES;
@@ -49,8 +52,8 @@ impl AppendBuffer {
         {
             return copy;
         }
-        let chunk_bytes = self.recent_bytes.min(self.limit_bytes);
-        let is_worthwhile = chunk_bytes >= CHUNK_BYTES_MIN.max(batches.len());
+        let chunk_bytes = (self.recent_bytes / 2).min(self.limit_bytes);
+        let is_worthwhile = chunk_bytes >= CHUNK_BYTES_MIN.max(CHUNK_BATCHES_MIN * batches.len());
         self.chunk = is_worthwhile.then(|| Chunk::new(chunk_bytes, position));
         let copy = self
             .chunk
@@ -101,7 +104,7 @@ mod tests {
             let batch = [round as u8; 1_003];
             let copy = buffer.copy(&batch, position);
             assert_eq!(copy, batch[..]);
-            if round * batch.len() >= CHUNK_BYTES_MIN {
+            if round * batch.len() >= 2 * CHUNK_BYTES_MIN {
                 assert_eq!((copy.as_ptr().addr() ^ position as usize) % BLOCK_BYTES, 0);
             }
             position += batch.len() as u64;
@@ -119,5 +122,15 @@ mod tests {
         buffer.set_limit(usize::MAX);
         buffer.copy(&[0; 1_000], 100_000);
         assert!(buffer.chunk.is_none());
+    }
+
+    #[test]
+    fn no_chunk_is_allocated_for_a_few_batches() {
+        let mut buffer = AppendBuffer::default();
+        buffer.set_limit(63_000);
+        for position in (0..1_000_000).step_by(32_000) {
+            buffer.copy(&[0; 32_000], position);
+            assert!(buffer.chunk.is_none());
+        }
     }
 }

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 
 use bytes::{Bytes, BytesMut};
 use corelog_base::ids::{LeaderEpoch, Offset};
+use corelog_base::limits::BLOCK_BYTES;
 use corelog_base::time::{Monotonic, Now, Wall};
 use corelog_batch::BatchHeader;
 
@@ -82,7 +83,8 @@ impl Writer {
         );
         store.segments.advance_append_time(now.wall.0);
         let first_offset = store.segments.end();
-        let mut bytes = if buffer.bytes.len() >= IN_PLACE_BYTES_MIN {
+        let is_in_place = buffer.bytes.len() >= IN_PLACE_BYTES_MIN;
+        let mut bytes = if is_in_place {
             BytesMut::from(buffer.bytes)
         } else {
             self.copy(&buffer.bytes, store)
@@ -90,12 +92,13 @@ impl Writer {
         stamp_all(&mut bytes, &buffer.batches, first_offset, epoch);
         let bytes = bytes.freeze();
         for batch in &buffer.batches {
-            self.stage(
-                &batch.header,
-                bytes.slice(batch.start..batch.end),
-                now,
-                store,
-            );
+            let mut staged = bytes.slice(batch.start..batch.end);
+            // The appender keeps the small batches of the last block, which must not keep a mirror's whole append in memory.
+            let is_last_block = batch.end + BLOCK_BYTES > bytes.len();
+            if is_in_place && is_last_block && staged.len() < IN_PLACE_BYTES_MIN {
+                staged = Bytes::copy_from_slice(&staged);
+            }
+            self.stage(&batch.header, staged, now, store);
         }
         Appended {
             first_offset,
