@@ -174,7 +174,11 @@ impl Outage {
                 *next_probe_at = now;
                 *probes = 0;
             }
-            phase => *phase = Phase::Healthy,
+            Phase::Healthy => {}
+            Phase::Probing { .. } | Phase::Exhausted => {
+                self.phase = Phase::Healthy;
+                self.failing.clear();
+            }
         }
     }
 

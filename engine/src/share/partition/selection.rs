@@ -187,8 +187,12 @@ impl<'a> Selection<'a> {
             let prefers_lanes = number.is_multiple_of(2);
             let waiting = || parked.waiting().map(|(_, message)| message);
             if prefers_newest {
+                // One place stays free for a retry, whose success ends the outage.
+                let reserved = u32::from(selection.messages_left > 1);
+                selection.messages_left -= reserved;
                 selection.add_ready(state.window.ready().rev(), source);
                 selection.add_parked(waiting(), copies, &mut capacity);
+                selection.messages_left += reserved;
             }
             if prefers_redriven {
                 selection.add_parked(parked.redriven(), copies, &mut capacity);

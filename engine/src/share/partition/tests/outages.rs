@@ -94,3 +94,13 @@ fn trickle_of_successes_does_not_hide_an_outage() {
         assert_eq!((status.stall, status.totals.acked), (None, published));
     }
 }
+
+#[test]
+fn backlog_does_not_prolong_an_outage() {
+    let mut world = with_keys(300);
+    work(&mut world, 30, u64::MAX);
+    world.publish_delayed((300..1_000).map(|key| (key.to_string(), 0)));
+    assert_eq!(world.status().stall, Some(Stall::Outage));
+    work(&mut world, 25, 0);
+    assert_eq!(world.status().stall, None);
+}
