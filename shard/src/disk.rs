@@ -59,7 +59,7 @@ impl Disk {
             root: root.to_path_buf(),
             open: RefCell::default(),
             directories: Directories::new(root),
-            reclaimer: Reclaimer::default(),
+            reclaimer: Reclaimer::new(root),
             files_open_max,
         }
     }

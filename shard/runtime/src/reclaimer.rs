@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::{BLOCK_BYTES, DrivePools, blocking, sleep, spawn_local};
+use crate::{BLOCK_BYTES, DrivePools, blocking, directory, sleep, spawn_local};
 
 const FILES_MAX: usize = 16;
 /// Smaller files are freed at once.
@@ -30,12 +30,18 @@ const STEP_BYTES_MIN: u64 = 1 << 20;
 /// A step frees this fraction of the backlog, which therefore holds at most half a minute of any steady rate of removals.
 const BACKLOG_STEPS: u64 = 1_200;
 
+/// With less than this fraction of the volume available, each step frees a whole file. It is above the default low threshold.
+const SCARCE_SPACE_DIVISOR: u64 = 16;
+
 /// The `fcntl` command that selects the signal for a broken lease.
 const F_SETSIG: libc::c_int = 10;
 
 /// Frees the removed files of one core on one drive.
-#[derive(Debug, Default)]
-pub struct Reclaimer(Rc<RefCell<Backlog>>);
+#[derive(Debug)]
+pub struct Reclaimer {
+    root: PathBuf,
+    backlog: Rc<RefCell<Backlog>>,
+}
 
 #[derive(Debug, Default)]
 struct Backlog {
@@ -53,6 +59,14 @@ struct OpenFile {
 }
 
 impl Reclaimer {
+    /// Creates the reclaimer of the volume that has the directory `root`.
+    pub fn new(root: &Path) -> Self {
+        Self {
+            root: root.to_path_buf(),
+            backlog: Rc::default(),
+        }
+    }
+
     /// Runs `removal`, which must durably remove or replace the files at `paths`, and frees the large ones in the background.
     ///
     /// # Errors
@@ -62,12 +76,12 @@ impl Reclaimer {
         mut paths: Vec<PathBuf>,
         removal: impl Future<Output = io::Result<()>>,
     ) -> io::Result<()> {
-        paths.truncate(FILES_MAX - self.0.borrow().files);
+        paths.truncate(FILES_MAX - self.backlog.borrow().files);
         let reserved = paths.len();
         if reserved == 0 {
             return removal.await;
         }
-        self.0.borrow_mut().files += reserved;
+        self.backlog.borrow_mut().files += reserved;
         let open = move || Vec::from_iter(paths.iter().filter_map(|path| open_large(path)));
         let mut files = blocking(open).await;
         let result = removal.await;
@@ -76,10 +90,10 @@ impl Reclaimer {
             let kept = std::mem::take(&mut files);
             blocking(move || drop(kept)).await;
         }
-        let mut backlog = self.0.borrow_mut();
+        let mut backlog = self.backlog.borrow_mut();
         backlog.files -= reserved - files.len();
         if backlog.bytes == 0 && !files.is_empty() {
-            let task = Box::pin(free_all(Rc::clone(&self.0)));
+            let task = Box::pin(free_all(self.root.clone(), Rc::clone(&self.backlog)));
             spawn_local(DrivePools::current().scope(task)).detach();
         }
         backlog.bytes += files.iter().map(|open| open.bytes).sum::<u64>();
@@ -95,10 +109,15 @@ fn open_large(path: &Path) -> Option<OpenFile> {
     (bytes >= FILE_BYTES_MIN).then_some(OpenFile { file, bytes })
 }
 
-async fn free_all(backlog: Rc<RefCell<Backlog>>) {
+async fn free_all(root: PathBuf, backlog: Rc<RefCell<Backlog>>) {
     while backlog.borrow().bytes > 0 {
         sleep(STEP_INTERVAL).await;
-        let step_bytes = (backlog.borrow().bytes / BACKLOG_STEPS).max(STEP_BYTES_MIN);
+        let step_bytes = match directory::space(&root).await {
+            Ok(space) if space.available_bytes > space.total_bytes / SCARCE_SPACE_DIVISOR => {
+                (backlog.borrow().bytes / BACKLOG_STEPS).max(STEP_BYTES_MIN)
+            }
+            _ => u64::MAX,
+        };
         let open = backlog.borrow_mut().waiting.pop_front();
         let open = open.expect("the backlog has bytes but no file");
         let bytes = open.bytes;
@@ -143,7 +162,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::{CoreOptions, directory, run_core};
+    use crate::{CoreOptions, run_core};
 
     fn large_file(name: &str) -> PathBuf {
         let path = std::env::temp_dir().join(format!("corelog-{name}-{}", std::process::id()));
@@ -172,21 +191,21 @@ mod tests {
     #[test]
     fn file_is_freed_after_a_removal_that_succeeded() {
         let test = || async {
-            let reclaimer = Reclaimer::default();
+            let reclaimer = Reclaimer::new(&std::env::temp_dir());
             let path = large_file("reclaim");
             let paths = vec![path.clone(), path.with_extension("missing")];
             let failure = async { Err(io::ErrorKind::Other.into()) };
             assert!(reclaimer.free_after(paths.clone(), failure).await.is_err());
-            assert_eq!(reclaimer.0.borrow().files, 0);
+            assert_eq!(reclaimer.backlog.borrow().files, 0);
 
             let removal = directory::remove(&path);
             reclaimer.free_after(paths, removal).await.unwrap();
             assert!(!path.exists());
-            assert_eq!(reclaimer.0.borrow().bytes, FILE_BYTES_MIN);
-            while reclaimer.0.borrow().files > 0 {
+            assert_eq!(reclaimer.backlog.borrow().bytes, FILE_BYTES_MIN);
+            while reclaimer.backlog.borrow().files > 0 {
                 sleep(STEP_INTERVAL).await;
             }
-            assert_eq!(reclaimer.0.borrow().bytes, 0);
+            assert_eq!(reclaimer.backlog.borrow().bytes, 0);
         };
         let core = run_core(CoreOptions::default(), test).unwrap();
         core.join().unwrap();
