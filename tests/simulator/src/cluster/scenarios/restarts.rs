@@ -1,6 +1,7 @@
 //! Planned restarts and drains.
 
 use corelog_engine::controller::AdminCommand;
+use corelog_engine::metadata::BrokerMode;
 
 use super::Scenario;
 use crate::cluster::plan::Plan;
@@ -30,10 +31,17 @@ fn planned_restart(world: &mut World, variant: u64) -> CheckResult {
     let broker = voters[0];
     world.await_in_sync(&voters)?;
     world.move_controller(voters[1])?;
-    let drain = |drained| [AdminCommand::Drain { broker, drained }];
+    // A command is lost if it reaches a former controller.
+    let set_drained = |world: &mut World, drained| {
+        let command = AdminCommand::Drain { broker, drained };
+        world.submit_until(&[command], "the broker's mode changes", |world| {
+            let registered = world.consensus.image.broker(broker);
+            registered.is_some_and(|it| (it.mode == BrokerMode::Drained) == drained)
+        })
+    };
     let in_flight = world.send_to(broker);
     if is_drain {
-        world.submit_until(&drain(true), "the drain is accepted", |_| true)?;
+        set_drained(world, true)?;
     } else {
         world.announce_stop(broker);
     }
@@ -55,7 +63,7 @@ fn planned_restart(world: &mut World, variant: u64) -> CheckResult {
     world.expect(world.epoch() == epoch, "the exit causes no election")?;
     world.restart_broker(broker);
     if is_drain {
-        world.submit_until(&drain(false), "the drain ends", |_| true)?;
+        set_drained(world, false)?;
     }
     world.run_until("the leader returns", |world| world.leader() == Some(broker))?;
     world.publish_batches(1)
