@@ -1142,8 +1142,13 @@ fn switchover_copies_groups_completely_or_fails() {
             |output| output.contains(message),
         );
     };
-    let deletion = json!({ "offsets": [{ "partition": 0, "offset": 2 }] });
-    east.post("/v1/topics/jobs/messages:delete", deletion);
+    // Unlike a purge, retention leaves the group its copy of the delayed message.
+    let retention = json!({ "settings": { "retention.ms": "3000" } });
+    east.call("PATCH", "/v1/topics/jobs", &retention);
+    wait::for_state(
+        || east.request("GET", "/v1/topics/jobs", &Value::Null).1,
+        |topic| topic["partition_states"][0]["log_start_offset"] == 2,
+    );
     wait_for_failure("jobs", "group reminders has a delayed or failed message");
     // The command fails before it freezes the source, instead of waiting for its timeout.
     let mut switchover = command("switchover jobs --timeout 1h", Some(&east), &west);
