@@ -105,7 +105,7 @@ impl Resources {
         match (route.label, focus) {
             ("fetch", "lease_ms") => {
                 self.set("group", &json!(self.share_group));
-                self.prepare_topic('q', &json!({}));
+                self.prepare_queue();
             }
             ("ack" | "nack" | "return_messages" | "extend", "receipts") => {
                 self.prepare_receipts(if is_long() { RECEIPTS_MAX } else { 1_000 });
@@ -160,10 +160,15 @@ impl Resources {
     }
 
     fn prepare_receipts(&self, count: usize) {
-        let topic = self.prepare_topic('q', &json!({}));
+        let topic = self.prepare_queue();
         self.publish(&topic, &json!({ "payload": "x" }), count);
         let receipts = self.lease(&topic, count);
         self.prepared.borrow_mut().insert("receipts", receipts);
+    }
+
+    /// A topic whose group keeps delivering although all messages are nacked.
+    fn prepare_queue(&self) -> String {
+        self.prepare_topic('q', &json!({ "corelog.outage.max.ms": "0" }))
     }
 
     /// Replaces the usual topic with another, which is created unless it exists.
