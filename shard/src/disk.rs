@@ -12,9 +12,10 @@ use corelog_engine::disk::{
     DiskError, DiskReply, DiskRequest, DiskResult, FileId, LogFile, Preallocation, REMOVED_NAME,
     directory_path,
 };
-use corelog_engine::ids::{PartitionId, Position};
+use corelog_engine::ids::{Offset, PartitionId, Position};
 use corelog_engine::limits::EXTEND_BYTES_MAX;
 use corelog_runtime::buffer::BUFFER_BYTES_MAX;
+use corelog_runtime::creation_group::CreationGroup;
 use corelog_runtime::directory::TEMP_SUFFIX;
 use corelog_runtime::directory_sync::Directories;
 use corelog_runtime::{
@@ -41,6 +42,7 @@ pub struct Disk {
     root: PathBuf,
     open: RefCell<OpenFiles>,
     directories: Directories,
+    new_logs: CreationGroup,
     reclaimer: Reclaimer,
     files_open_max: usize,
 }
@@ -59,6 +61,7 @@ impl Disk {
             root: root.to_path_buf(),
             open: RefCell::default(),
             directories: Directories::new(root),
+            new_logs: CreationGroup::default(),
             reclaimer: Reclaimer::new(root),
             files_open_max,
         }
@@ -233,6 +236,13 @@ impl Disk {
 
     async fn create(&self, id: FileId, written_bytes: u64) -> io::Result<()> {
         let directory = self.partition_directory(&id.partition);
+        // Appends wait for the next segment of a log, so that does not wait for the files of other logs.
+        let creation = match id.file {
+            LogFile::State | LogFile::Segment(Offset::ZERO) => {
+                Some(self.new_logs.join(&self.root).await)
+            }
+            _ => None,
+        };
         self.directories.create(&directory).await?;
         let file = DirectFile::create(&directory, id.file.name(), SyncMode::SyncedWrites).await?;
         // Zeros for the segments would be half of the bytes that the creation of a topic writes.
@@ -245,8 +255,14 @@ impl Disk {
         if !is_reserved {
             write_zeros(&file, 0, written_bytes).await?;
         }
-        file.fdatasync().await?;
-        self.directories.sync(&directory).await?;
+        let is_synced = match creation {
+            Some(creation) => creation.try_sync().await?,
+            None => false,
+        };
+        if !is_synced {
+            file.fdatasync().await?;
+            self.directories.sync(&directory).await?;
+        }
         self.cache_file(id, file);
         Ok(())
     }
@@ -451,7 +467,7 @@ fn disk_error(error: &io::Error) -> DiskError {
 #[cfg(test)]
 #[allow(clippy::unwrap_used)]
 mod tests {
-    use corelog_engine::ids::{Offset, PartitionIndex, TopicId};
+    use corelog_engine::ids::{PartitionIndex, TopicId};
     use corelog_runtime::{CoreOptions, run_core};
     use futures_lite::future::zip;
 

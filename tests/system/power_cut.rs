@@ -8,10 +8,16 @@ use std::io::{ErrorKind, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_engine::disk::{DiskRequest, FileId, LogFile};
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_harness::loop_disk::LoopDisk;
 use corelog_harness::power_cut::{Options, PowerCut, control};
 use corelog_harness::scratch::Scratch;
+use corelog_runtime::{CoreOptions, run_core, spawn_local};
+use corelog_shard::disk::Disk;
 
 /// A file system mounted in a scratch directory. It is unmounted before the directory is removed.
 struct Fixture {
@@ -404,4 +410,44 @@ fn control_socket_toggles_power_and_reports_stats() {
         );
         assert_eq!(control::send(&socket, "unmount").unwrap(), "ok");
     });
+}
+
+/// The power-cut file system has no `syncfs`, so this examines the device of a real one.
+#[test]
+#[ignore = "requires root, loop devices"]
+fn logs_that_share_their_syncs_are_on_the_device() {
+    const BYTES: u64 = 8_192;
+    let files = || {
+        (0..200).map(|index| FileId {
+            partition: PartitionId {
+                topic: TopicId([1; 16]),
+                partition: PartitionIndex(index),
+            },
+            file: [LogFile::State, LogFile::Segment(Offset::ZERO)][index as usize % 2],
+        })
+    };
+    let volume = LoopDisk::mount().unwrap();
+    let root = volume.path();
+    let create_all = move || async move {
+        let disk = Rc::new(Disk::new(&root, 8));
+        let create = |file| {
+            let disk = Rc::clone(&disk);
+            let request = DiskRequest::Create {
+                file,
+                zeroed_bytes: BYTES,
+            };
+            spawn_local(async move { disk.perform(request).await })
+        };
+        for creation in files().map(create).collect::<Vec<_>>() {
+            creation.await.unwrap();
+        }
+    };
+    let core = run_core(CoreOptions::default(), create_all).unwrap();
+    core.join().unwrap();
+
+    let survivor = volume.mount_copy_of_device().unwrap();
+    for file in files() {
+        let content = fs::read(survivor.path().join(file.path())).unwrap();
+        assert_eq!(content, [0; BYTES as usize]);
+    }
 }

@@ -40,6 +40,22 @@ impl LoopDisk {
         Ok(disk)
     }
 
+    /// Mounts a copy of what has reached the device, which is what a power cut would leave. Nothing may write meanwhile.
+    ///
+    /// # Errors
+    /// See [`LoopDisk::mount`].
+    pub fn mount_copy_of_device(&self) -> io::Result<Self> {
+        let copy = Self(Scratch::new("loop-disk")?);
+        let image = self.0.path().join("image");
+        fs::create_dir(copy.path())?;
+        copy.run(
+            "cp",
+            &["--sparse=always", &image.to_string_lossy(), "image"],
+        )?;
+        copy.run("mount", &["-o", "loop", "image", "volume"])?;
+        Ok(copy)
+    }
+
     /// The mount point.
     pub fn path(&self) -> PathBuf {
         self.0.path().join("volume")
