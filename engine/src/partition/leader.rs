@@ -258,6 +258,9 @@ impl LeaderState {
     /// Ends the deferral, and starts the timeouts of a new leader.
     pub(super) fn start(&mut self, now: Monotonic) {
         self.startup = Startup::Starting;
+        self.followers
+            .iter_mut()
+            .for_each(FollowerProgress::await_creation);
         self.elected_at = now;
         self.committed_at = now;
     }

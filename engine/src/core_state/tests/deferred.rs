@@ -90,6 +90,27 @@ fn deferred_leader_serves_reads_without_files_until_the_first_write() {
 }
 
 #[test]
+fn followers_that_create_their_logs_get_few_probes() {
+    let mut cluster = cluster_with(1, 0);
+    cluster.run();
+    (2..=3).for_each(|broker| cluster.stall(broker, true));
+    let id = cluster.send_publish(1, orders(), 0);
+    let mut probes = 0;
+    for _ in 0..500 {
+        cluster.tick(10);
+        while cluster.complete_one() {}
+        probes += cluster.messages.len();
+        cluster.run();
+    }
+    assert!((2..=12).contains(&probes), "{probes} probes");
+
+    (2..=3).for_each(|broker| cluster.stall(broker, false));
+    cluster.run();
+    cluster.published(1, id).unwrap().unwrap();
+    assert_eq!(cluster.latest_offset(1), Ok(Offset(1)));
+}
+
+#[test]
 fn deferred_leader_needs_current_metadata() {
     let mut cluster = cluster_with(1, 0);
     cluster.advance_ms(3_000);

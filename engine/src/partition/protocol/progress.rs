@@ -28,6 +28,9 @@ use crate::time::Monotonic;
 /// Number of probes without a response after which the backoff reaches the heartbeat interval.
 const FAST_PROBES: u32 = 7;
 
+/// The same for a follower that is creating its log, whose backoff reaches half of the lease.
+const CREATION_PROBES: u32 = 3;
+
 /// A follower without consumers waits this many times longer for a high watermark, which the next append usually carries.
 const UNREAD_DELAY_FACTOR: u64 = 10;
 
@@ -126,6 +129,8 @@ pub struct FollowerProgress {
     path: PathEstimate,
     /// Messages sent since the last response, for the probe backoff.
     probes: u32,
+    /// Whether the follower creates a deferred log before its first response.
+    awaits_creation: bool,
     /// When the last message was sent. `None` makes the next one due immediately.
     last_sent_at: Option<Monotonic>,
     /// The timestamp of the last message.
@@ -171,6 +176,7 @@ impl FollowerProgress {
             in_flight_bytes: 0,
             path: PathEstimate::default(),
             probes: 0,
+            awaits_creation: false,
             last_sent_at: None,
             timestamp: Monotonic::default(),
             stale_before: Monotonic::default(),
@@ -189,6 +195,11 @@ impl FollowerProgress {
             copy: CopyPacer::default(),
             is_paused: false,
         }
+    }
+
+    /// Probes less often until the first response, which the follower sends by itself once it has created its log.
+    pub fn await_creation(&mut self) {
+        self.awaits_creation = true;
     }
 
     /// The first offset that has not been sent.
@@ -584,6 +595,7 @@ impl FollowerProgress {
     fn record_response(&mut self, sent_at: Monotonic, now: Monotonic) {
         self.path.on_response(sent_at, now);
         self.probes = 0;
+        self.awaits_creation = false;
         self.last_contact = self.last_contact.max(Some(sent_at.min(now)));
     }
 
@@ -650,6 +662,10 @@ impl FollowerProgress {
                     UNREAD_DELAY_FACTOR
                 };
                 (settings.high_watermark_delay_ms * factor).min(settings.heartbeat_ms)
+            }
+            // Thousands of logs can wait for the same disk. The response to the last probe must still give a lease.
+            Mode::Probing if self.awaits_creation => {
+                (settings.leader_lease_ms / 2) >> CREATION_PROBES.saturating_sub(self.probes)
             }
             // The follower may not know the partition yet, so the first probes are retried quickly.
             Mode::Probing => (settings.heartbeat_ms >> (FAST_PROBES - self.probes)).max(1),
