@@ -33,6 +33,7 @@ tests:
   - name: brokers with persistent faults
     interval: 1m
     input_series:
+      - {series: 'up{job="corelog", instance="a"}', values: "1x120"}
       - {series: 'up{job="corelog", instance="b"}', values: "0x120"}
       # One of two cores has exited, so its series is absent.
       - {series: 'corelog_cores{job="corelog", instance="a"}', values: "2x120"}
@@ -66,7 +67,7 @@ tests:
       - expr: 'count by (alertname, severity, instance, group) (ALERTS{alertstate="firing"})'
         eval_time: 100m
         exp_samples:
-          - {labels: '{alertname="CorelogBrokerDown", severity="page", instance="b"}', value: 1}
+          - {labels: '{alertname="CorelogBrokerDown", severity="ticket", instance="b"}', value: 1}
           - {labels: '{alertname="CorelogCoresNotReady", severity="page", instance="a"}', value: 1}
           - {labels: '{alertname="CorelogPartitionsLeaderless", severity="page"}', value: 1}
           - {labels: '{alertname="CorelogPartitionsUnderReplicated", severity="ticket"}', value: 1}
@@ -87,7 +88,24 @@ tests:
         eval_time: 100m
         exp_alerts:
           - exp_labels: {severity: ticket, instance: a}
-            exp_annotations: {summary: "a: p99 publish latency is 475ms"}
+            exp_annotations:
+              summary: "a: p99 publish latency is 475ms"
+              runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogpublishesslow
+
+  - name: one stopped broker pages nobody, but the last one does
+    interval: 1m
+    input_series:
+      - {series: 'up{job="corelog", instance="a"}', values: "1x20 0x10 stale"}
+      - {series: 'up{job="corelog", instance="b"}', values: "0x30 stale"}
+    promql_expr_test:
+      - {expr: 'ALERTS{severity="page"}', eval_time: 15m, exp_samples: []}
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing", severity="page"})'
+        eval_time: 25m
+        exp_samples: [{labels: '{alertname="CorelogClusterDown"}', value: 1}]
+      # Service discovery has removed the targets.
+      - expr: 'count by (alertname) (ALERTS{alertstate="firing", severity="page"})'
+        eval_time: 60m
+        exp_samples: [{labels: '{alertname="CorelogClusterDown"}', value: 1}]
 
   - name: one broker fails to load its renewed certificate
     interval: 1m
@@ -142,7 +160,9 @@ tests:
         eval_time: 40m
         exp_alerts:
           - exp_labels: {severity: ticket, tenant: shop, quota: groups}
-            exp_annotations: {summary: "tenant shop is at or near its quota groups"}
+            exp_annotations:
+              summary: "tenant shop is at or near its quota groups"
+              runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogtenantatquota
 
   - name: a share group has brief failures, then lasting ones, and recovers
     interval: 1m
@@ -318,6 +338,7 @@ tests:
   - name: a broker fails its scrapes, and then loses its target
     interval: 1m
     input_series:
+      - {series: 'up{job="corelog", instance="a"}', values: "1x40"}
       - {series: 'up{job="corelog", instance="b"}', values: "0x15 stale"}
       - {series: 'corelog_cluster_offline_brokers{job="corelog", instance="a"}', values: "1x30"}
       - {series: 'corelog_controller_active{job="corelog", instance="a"}', values: "1x30"}

@@ -1,19 +1,31 @@
-# Prometheus alert rules. See "Alerts" in docs/operations.md for remedies and docs/metrics.md for the metrics.
+# Prometheus alert rules. See docs/runbooks.md for remedies and docs/metrics.md for the metrics.
 # The rules assume that brokers are scraped by the job "corelog".
 #
 #   promtool test rules docs/monitoring/alerts-test.yaml
 #
-# Severity "page": records are being rejected, or will be after one more fault. "ticket": handle within the working day.
+# Severity "page": clients are failing or data is being lost, now or within minutes. "ticket": handle within the working day.
+# Each runbook_url names the file that the Debian package installs. Replace it with the address of your copy.
 
 groups:
   - name: corelog
     rules:
-      - alert: CorelogBrokerDown
-        expr: up{job="corelog"} == 0
+      # The first half also covers service discovery, which removes the targets of stopped brokers.
+      - alert: CorelogClusterDown
+        expr: max by (job) (max_over_time(up{job="corelog"}[1d])) unless max by (job) (up{job="corelog"} == 1)
         for: 1m
         labels: {severity: page}
         annotations:
+          summary: "no broker is responding"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogclusterdown
+
+      # A cluster tolerates a lost broker. If clients are affected, the alerts for the quorum and for leaders page.
+      - alert: CorelogBrokerDown
+        expr: up{job="corelog"} == 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
           summary: "{{ $labels.instance }} is not responding"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogbrokerdown
 
       # Service discovery, as in Kubernetes, removes the target of a stopped broker, so `up` is absent instead of 0.
       - alert: CorelogBrokerMissing
@@ -21,9 +33,10 @@ groups:
           max by (job) (corelog_cluster_offline_brokers and corelog_controller_active == 1) > 0
           unless on (job) (up == 0 or corelog_quorum_available == 0)
         for: 5m
-        labels: {severity: page}
+        labels: {severity: ticket}
         annotations:
           summary: "{{ $value }} brokers are down and have no scrape target"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogbrokermissing
 
       - alert: CorelogQuorumLost
         expr: max by (job) (corelog_quorum_available) == 0
@@ -31,13 +44,15 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "no controller: quorum lost"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogquorumlost
 
       - alert: CorelogBrokerIsolated
         expr: corelog_quorum_available == 0 and on (job) max by (job) (corelog_quorum_available) == 1
         for: 1m
-        labels: {severity: page}
+        labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} is running but cannot reach the controller"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogbrokerisolated
 
       - alert: CorelogCoresNotReady
         expr: sum by (instance) (corelog_core_ready) < max by (instance) (corelog_cores)
@@ -45,6 +60,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: only {{ $value }} cores are ready"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogcoresnotready
 
       # An isolated broker counts every partition as leaderless, so the controller's count takes precedence.
       - alert: CorelogPartitionsLeaderless
@@ -55,6 +71,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $value }} partitions have no leader that can commit"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogpartitionsleaderless
 
       - alert: CorelogPartitionsUnderReplicated
         expr: >
@@ -64,12 +81,14 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value }} partitions are under-replicated"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogpartitionsunderreplicated
 
       - alert: CorelogFollowerBehind
         expr: max by (job) (min_over_time(corelog_follower_lag_records[15m])) > 10000
         labels: {severity: ticket}
         annotations:
           summary: "a follower has lagged by at least {{ $value }} committed records for 15 minutes"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogfollowerbehind
 
       - alert: CorelogLogStopped
         # increase() misses what a starting broker finds before its first scrape.
@@ -79,6 +98,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: a disk error or corruption has stopped a partition's log"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#coreloglogstopped
 
       - alert: CorelogReplicaDamaged
         expr: >
@@ -91,6 +111,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: lost or corrupt data on disk required repair from other replicas"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogreplicadamaged
 
       - alert: CorelogBrokerSick
         expr: corelog_broker_sick == 1
@@ -98,12 +119,14 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }} is unfit to lead partitions: {{ $labels.cause }}"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogbrokersick
 
       - alert: CorelogDiskFull
         expr: corelog_disk_level{level="full"} == 1
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: the disk is full; publishes are rejected"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogdiskfull
 
       - alert: CorelogDiskLow
         expr: corelog_disk_level{level="low"} == 1
@@ -111,6 +134,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: the disk is nearly full; topic creation is rejected"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogdisklow
 
       - alert: CorelogDriveFullSoon
         expr: corelog_drive_full_in_seconds < 1800
@@ -118,6 +142,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: drive {{ $labels.drive }} will be full in {{ $value | humanizeDuration }}"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogdrivefullsoon
 
       - alert: CorelogDriveFillsUp
         expr: corelog_drive_full_in_seconds < 6 * 3600
@@ -125,13 +150,15 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: drive {{ $labels.drive }} will be full in {{ $value | humanizeDuration }}"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogdrivefillsup
 
       - alert: CorelogDriveFailed
         expr: max without (state) (corelog_drive_state{state=~"failed|stalled"}) == 1
         for: 1m
-        labels: {severity: page}
+        labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: drive {{ $labels.drive }} has failed or does not respond"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogdrivefailed
 
       # CorelogDiskLow and CorelogDiskFull cover a broker on which no drive has space.
       - alert: CorelogDriveLow
@@ -140,6 +167,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: drive {{ $labels.drive }} is full or nearly full"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogdrivelow
 
       - alert: CorelogPublishesTimeOut
         expr: sum by (instance) (rate(corelog_timed_out_publishes_total[5m])) > 0
@@ -147,12 +175,14 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: publishes are timing out"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogpublishestimeout
 
       - alert: CorelogCertificateExpiring
         expr: min by (instance, file) (corelog_tls_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: a certificate in {{ $labels.file }} expires in {{ $value | humanizeDuration }}"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogcertificateexpiring
 
       - alert: CorelogTlsFilesInvalid
         expr: max by (instance) (corelog_tls_files_invalid) == 1
@@ -160,6 +190,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: the TLS files cannot be loaded, and a restart would fail"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogtlsfilesinvalid
 
       - alert: CorelogRestartWouldFail
         expr: max by (job) (corelog_cluster_restart_hazards) > 0
@@ -167,6 +198,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "The next restart or reconnection of a broker would fail"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogrestartwouldfail
 
       - alert: CorelogClockSkewed
         expr: max by (instance) (abs(corelog_clock_skew_seconds)) > 0 or max by (instance) (corelog_clock_expiry_lag_seconds) >= 600
@@ -174,6 +206,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: the clock is wrong or has stepped by {{ $value | humanizeDuration }}"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogclockskewed
 
       - alert: CorelogPublishesSlow
         expr: >
@@ -183,6 +216,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: p99 publish latency is {{ $value | humanizeDuration }}"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogpublishesslow
 
       - alert: CorelogOverloaded
         expr: >
@@ -192,6 +226,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: requests are rejected because a queue or the memory budget is full"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogoverloaded
 
       - alert: CorelogTenantAtQuota
         expr: >
@@ -201,6 +236,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "tenant {{ $labels.tenant }} is at or near its quota {{ $labels.quota }}"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogtenantatquota
 
       - alert: CorelogGroupFallsBehind
         expr: >
@@ -210,6 +246,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "group {{ $labels.group }} of tenant {{ $labels.tenant }} reads {{ $labels.topic }} more slowly than it is written"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#coreloggroupfallsbehind
 
       - alert: CorelogDeadLetters
         # Unlike increase(), this detects a series that starts above zero, and ignores a change of coordinator.
@@ -220,6 +257,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "group {{ $labels.group }} of tenant {{ $labels.tenant }} has new dead letters from {{ $labels.topic }}"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogdeadletters
 
       - alert: CorelogKeysPaused
         expr: max by (tenant, group, topic) (corelog_share_paused_keys) > 0
@@ -227,6 +265,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "group {{ $labels.group }} of tenant {{ $labels.tenant }} has paused keys in {{ $labels.topic }}"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogkeyspaused
 
       - alert: CorelogDeliveryStalled
         expr: max by (instance, reason) (avg_over_time(corelog_share_stalled_partitions{reason!="paused"}[5m])) > 0.5
@@ -234,6 +273,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: a share group receives no new messages ({{ $labels.reason }})"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogdeliverystalled
 
       - alert: CorelogDeadLettersPending
         expr: max by (tenant, group, topic) (corelog_share_messages{state="dead_letter_pending"}) > 0
@@ -241,6 +281,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "group {{ $labels.group }} of tenant {{ $labels.tenant }} cannot store its dead letters from {{ $labels.topic }}"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogdeadletterspending
 
       - alert: CorelogRetentionApproachesGroup
         expr: max by (tenant, group, topic) (corelog_group_retention_used_percent) > 75
@@ -248,6 +289,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "retention will soon delete messages of {{ $labels.topic }} that group {{ $labels.group }} of tenant {{ $labels.tenant }} has not read"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogretentionapproachesgroup
 
       - alert: CorelogMessagesExpired
         expr: >
@@ -257,6 +299,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "retention deleted messages of {{ $labels.topic }} before group {{ $labels.group }} of tenant {{ $labels.tenant }} processed them"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogmessagesexpired
 
       - alert: CorelogStoreFailing
         expr: sum by (instance) (rate(corelog_store_request_failures_total[5m])) > 0
@@ -264,6 +307,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: requests to the object store are failing"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogstorefailing
 
       - alert: CorelogUploadLag
         expr: max by (instance) (corelog_remote_upload_lag_seconds) > 900
@@ -271,6 +315,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: segments have awaited upload for over 15 minutes"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#coreloguploadlag
 
       - alert: CorelogObjectLost
         # The series for payloads starts above zero, which increase() alone would miss.
@@ -282,18 +327,21 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: an object in the store is missing, truncated or corrupt"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogobjectlost
 
       - alert: CorelogOrphanedObjects
         expr: sum by (instance) (increase(corelog_orphaned_objects_deleted_total[1h])) > 1000
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: many unreferenced objects were deleted from the store"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogorphanedobjects
 
       - alert: CorelogScrubErrors
         expr: sum by (instance) (increase(corelog_scrub_errors_total[1h])) > 0
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: the scrubber found a corrupt or unreadable segment"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogscruberrors
 
       - alert: CorelogTransactionHanging
         # No transaction timeout exceeds one hour.
@@ -304,12 +352,14 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "a transaction has blocked {{ $labels.topic }}-{{ $labels.partition }} of tenant {{ $labels.tenant }} for over an hour"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogtransactionhanging
 
       - alert: CorelogTransactionIncomplete
         expr: max by (instance) (corelog_oldest_open_transaction_seconds) > 3900
-        labels: {severity: page}
+        labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: a transaction has not reached all its partitions after its timeout"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogtransactionincomplete
 
       - alert: CorelogConnectionsAtLimit
         expr: >
@@ -319,6 +369,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: a core is at or near its connection limit"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogconnectionsatlimit
 
       - alert: CorelogReplicasMisplaced
         expr: >
@@ -328,6 +379,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value }} replicas are not moving to their tenant's pool"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogreplicasmisplaced
 
       - alert: CorelogRebalancesFrequent
         expr: sum by (instance) (rate(corelog_group_rebalances_started_total[10m])) > 0.1
@@ -335,6 +387,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: groups keep rebalancing"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogrebalancesfrequent
 
       - alert: CorelogCutoverStalled
         expr: sum by (instance) (rate(corelog_cutover_proposals_total[5m])) > 0
@@ -342,6 +395,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: a cutover does not complete, so publishes to the new partitions fail"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogcutoverstalled
 
       - alert: CorelogJournalFailing
         expr: sum by (instance) (rate(corelog_journal_failures_total[5m])) > 0
@@ -349,6 +403,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: writes or flushes of the journal keep failing"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogjournalfailing
 
       - alert: CorelogCompactionFailing
         expr: sum by (instance) (rate(corelog_compaction_failures_total[30m])) > 0
@@ -356,6 +411,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: compaction keeps failing"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogcompactionfailing
 
       - alert: CorelogCompactionBehind
         expr: sum by (instance) (corelog_compaction_lagging_partitions) > 0
@@ -363,6 +419,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: tombstones are kept because another replica has not compacted as far"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogcompactionbehind
 
       - alert: CorelogAuthenticationFailing
         expr: sum by (instance, reason) (rate(corelog_authentication_failures_total{reason!="missing"}[5m])) > 1
@@ -370,6 +427,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: logins keep failing ({{ $labels.reason }})"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogauthenticationfailing
 
       - alert: CorelogTokenKeysStale
         expr: sum by (instance) (rate(corelog_jwks_load_failures_total[15m])) > 0
@@ -377,12 +435,14 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: the keys that verify tokens cannot be loaded"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogtokenkeysstale
 
       - alert: CorelogAuditEntriesDropped
         expr: sum by (instance) (increase(corelog_audit_entries_dropped_total{log="admin"}[1h])) > 0
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: administrative changes are missing from the audit log"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogauditentriesdropped
 
       - alert: CorelogPeerHandshakesFailing
         expr: >
@@ -391,6 +451,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: connections between brokers are rejected ({{ $labels.reason }})"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogpeerhandshakesfailing
 
       - alert: CorelogHotKey
         # Set the thresholds to half the rate that `corelog tune calibrate` measures for one key.
@@ -402,6 +463,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "one key of {{ $labels.topic }} of tenant {{ $labels.tenant }} is approaching the capacity of its partition"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#coreloghotkey
 
   # These rules assume that canaries are scraped by the job "corelog-canary". See docs/canary.md.
   - name: corelog-canary
@@ -412,12 +474,14 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: the canary lost an acknowledged message, a result or a commit"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogcanaryloss
 
       - alert: CorelogCanaryDuplicateOrReordering
         expr: time() - (corelog_canary_last_violation_timestamp_seconds{kind!="loss"} > 0) < 3600
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: the canary found a violation of kind {{ $labels.kind }} in the log"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogcanaryduplicateorreordering
 
       - alert: CorelogCanaryPublishesFail
         expr: >
@@ -427,6 +491,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: most publishes of the canary through broker {{ $labels.broker }} fail"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogcanarypublishesfail
 
       - alert: CorelogCanaryStalled
         expr: >
@@ -436,6 +501,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: the canary cannot consume, commit or verify its messages"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogcanarystalled
 
       - alert: CorelogCanarySlow
         expr: >
@@ -445,6 +511,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.instance }}: canary messages through broker {{ $labels.broker }} take over a second"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogcanaryslow
 
       - alert: CorelogCanaryBrokerUncovered
         expr: max by (job, broker) (corelog_canary_broker_covered) == 0
@@ -452,6 +519,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "no canary publishes through broker {{ $labels.broker }}"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogcanarybrokeruncovered
 
       - alert: CorelogCanaryDown
         expr: up{job="corelog-canary"} == 0
@@ -459,6 +527,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "the canary {{ $labels.instance }} is not responding"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogcanarydown
 
   # These rules assume that mirrors are scraped by the job "corelog-mirror". See docs/mirror.md.
   - name: corelog-mirror
@@ -466,9 +535,10 @@ groups:
       - alert: CorelogMirrorBehind
         expr: corelog_mirror_lag_seconds > 60
         for: 5m
-        labels: {severity: page}
+        labels: {severity: ticket}
         annotations:
           summary: "the mirror of topic {{ $labels.topic }} is {{ $value }} seconds behind"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogmirrorbehind
 
       - alert: CorelogMirrorStopped
         expr: up{job="corelog-mirror"} == 0 or time() - corelog_mirror_compared_timestamp_seconds > 60
@@ -476,6 +546,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "the mirror {{ $labels.instance }} is down or cannot reach a cluster"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogmirrorstopped
 
       - alert: CorelogMirrorIncomplete
         expr: min_over_time(corelog_mirror_problems[10m]) > 0 or increase(corelog_mirror_skipped_records_total[1h]) > 0
@@ -483,3 +554,4 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "the mirror {{ $labels.instance }} fails to copy a topic or a group, or has skipped records"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogmirrorincomplete

@@ -84,6 +84,8 @@ monitoring:
   prometheusRule: false
   # A ConfigMap with the label `grafana_dashboard`, which Grafana's sidecar loads.
   dashboard: false
+  # The address of your copy of docs/runbooks.md, to which the alerts link; empty for the file of the Debian package.
+  runbookUrl: ""
   # Labels by which your Prometheus selects the resources.
   labels: {}
   # A Secret with the keys `username` and `password` of a user with the role `monitor`; empty for `admin`.

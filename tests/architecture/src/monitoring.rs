@@ -16,8 +16,10 @@ const REFERENCES: [&str; 3] = [REFERENCE, "docs/canary.md", "docs/mirror.md"];
 const ALERTS: &str = "docs/monitoring/alerts.yaml";
 const ALERT_TESTS: &str = "docs/monitoring/alerts-test.yaml";
 const DASHBOARD: &str = "docs/monitoring/dashboard.json";
-/// The operations guide, which has a row for every alert.
-const GUIDE: &str = "docs/operations.md";
+/// Has a section for every alert: first the pages, then the tickets.
+const RUNBOOKS: &str = "docs/runbooks.md";
+/// Where the Debian package installs it.
+const RUNBOOK_URL: &str = "file:///usr/share/doc/corelog/docs/runbooks.md";
 
 /// Reports metrics that alert rules or the dashboard use but the reference does not list.
 pub fn check_monitored_metrics(files: &[SourceFile]) -> Vec<Violation> {
@@ -44,20 +46,33 @@ pub fn check_monitored_metrics(files: &[SourceFile]) -> Vec<Violation> {
     violations
 }
 
-/// Reports alerts that are missing from the operations guide.
+/// Reports alerts that do not link to their runbook, or whose runbook is not listed under their severity.
 pub fn check_alerts_documented(files: &[SourceFile]) -> Vec<Violation> {
-    let guide = file_text(files, GUIDE);
-    let alerts = monitoring_lines(files).filter_map(|(file, line_number, line)| {
-        let name = line.trim().strip_prefix("- alert: ")?;
-        Some((file, line_number, name))
-    });
-    alerts
-        .filter(|(_, _, name)| !guide.contains(&format!("| `{name}` |")))
-        .map(|(file, line_number, name)| {
-            let reason = format!("{GUIDE} has no row with instructions for alert `{name}`");
-            Violation::new(&file.path, line_number, reason)
-        })
-        .collect()
+    let runbooks = file_text(files, RUNBOOKS);
+    let (pages, tickets) = runbooks.split_once("\n## Tickets\n").unwrap_or_default();
+    let lines = Vec::from_iter(file_text(files, ALERTS).lines().map(str::trim).zip(1..));
+    let mut violations = Vec::new();
+    for rule in lines.chunk_by(|_, (next, _)| !next.starts_with("- alert: ")) {
+        let (first, number) = rule[0];
+        let Some(name) = first.strip_prefix("- alert: ") else {
+            continue;
+        };
+        let has_line = |expected: &str| rule.iter().any(|(line, _)| *line == expected);
+        let link = format!("runbook_url: {RUNBOOK_URL}#{}", name.to_lowercase());
+        if !has_line(&link) {
+            let reason = format!("alert `{name}` lacks the annotation `{link}`");
+            violations.push(Violation::new(ALERTS, number, reason));
+        }
+        let is_documented = |severity: &str, part: &str| {
+            has_line(&format!("labels: {{severity: {severity}}}"))
+                && part.contains(&format!("\n### {name}\n"))
+        };
+        if !is_documented("page", pages) && !is_documented("ticket", tickets) {
+            let reason = format!("{RUNBOOKS} has no section `{name}` under the alert's severity");
+            violations.push(Violation::new(ALERTS, number, reason));
+        }
+    }
+    violations
 }
 
 /// Reports alerts that no test of the rules expects to fire.
@@ -118,10 +133,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn detects_unknown_metric_and_undocumented_alert() {
+    fn detects_unknown_metric() {
         let files = [
             SourceFile::new(REFERENCE, "| `corelog_a_total`, `corelog_b_seconds` | |\n"),
-            SourceFile::new(GUIDE, "| `Known` | do it |\n"),
             SourceFile::new(
                 "docs/monitoring/alerts.yaml",
                 "  - alert: Known\n    expr: rate(corelog_a_total[5m]) + corelog_b_seconds_bucket\n  \
@@ -135,7 +149,26 @@ mod tests {
                 .collect::<Vec<_>>()
         };
         assert_eq!(lines(check_monitored_metrics(&files)), [4]);
-        assert_eq!(lines(check_alerts_documented(&files)), [3]);
+    }
+
+    #[test]
+    fn detects_wrong_link_and_missing_runbook() {
+        for (name, severity, anchor, expected) in [
+            ("Urgent", "page", "urgent", 0),
+            ("Later", "ticket", "later", 0),
+            ("Later", "ticket", "urgent", 1),
+            ("Later", "page", "later", 1),
+            ("New", "ticket", "new", 1),
+        ] {
+            let rule = format!(
+                "- alert: {name}\nlabels: {{severity: {severity}}}\nrunbook_url: {RUNBOOK_URL}#{anchor}\n"
+            );
+            let files = [
+                SourceFile::new(RUNBOOKS, "\n### Urgent\n\n## Tickets\n\n### Later\n"),
+                SourceFile::new(ALERTS, &rule),
+            ];
+            assert_eq!(check_alerts_documented(&files).len(), expected, "{rule}");
+        }
     }
 
     #[test]

@@ -44,7 +44,8 @@ kind: PrometheusRule
 metadata:
   name: {{ $name }}
   {{- include "corelog.monitoringMetadata" . | nindent 2 }}
-spec: {{- .Files.Get "files/alerts.yaml" | fromYaml | toYaml | nindent 2 }}
+{{- $runbooks := "file:///usr/share/doc/corelog/docs/runbooks.md" }}
+spec: {{- .Files.Get "files/alerts.yaml" | replace $runbooks (.Values.monitoring.runbookUrl | default $runbooks) | fromYaml | toYaml | nindent 2 }}
 {{- end }}
 {{- if .Values.monitoring.dashboard }}
 ---
