@@ -17,11 +17,14 @@ VALUES = {
     "zones": ZONES,
     # No cgroup applies the resource limits.
     "settings": {"cores": 1, "memory_bytes_per_core": 268435456},
+    "podLabels": {"team": "shop", "app.kubernetes.io/component": "ignored"},
     "external": {"enabled": True, "type": "NodePort", "domain": "corelog.test"},
     "canary": {"arguments": ["--reconcile-interval=1s"]},
-    "monitoring": {"serviceMonitor": True, "prometheusRule": True, "dashboard": True},
+    "monitoring": {"serviceMonitor": True, "prometheusRule": True, "dashboard": True, "runbookUrl": "https://docs.test/runbooks.html"},
 }
 OTHER_VALUES = [
+    {"zones": ZONES[:1]},
+    {"zones": ZONES[:1], "brokersPerZone": 3},
     {"zones": ["1", "2", "3"], "security": {"enabled": False}, "networkPolicy": {"enabled": False}, "canary": {"enabled": False}},
     {
         "zones": ZONES,
@@ -109,6 +112,7 @@ def check_monitoring(kubelet):
     assert "corelog_build_info" in run("curl", "--silent", "--show-error", *options, f"{endpoint['scheme']}://{target}/metrics")
     groups = api(f"{resources}/prometheusrules/corelog")["spec"]["groups"]
     assert sum(len(group["rules"]) for group in groups) == (CHART / "files/alerts.yaml").read_text().count("- alert:")
+    assert groups[0]["rules"][0]["annotations"]["runbook_url"].startswith("https://docs.test/runbooks.html#")
     dashboard = api(f"{CORE}/configmaps/corelog-dashboard")["data"]["corelog.json"]
     assert json.loads(dashboard) == json.loads((CHART / "files/dashboard.json").read_text())
 
@@ -148,6 +152,8 @@ def test():
     waiting = wait_for("a broker starts", lambda: kubelet.containers.get(BROKERS[1]))
     pod = api(f"{CORE}/pods/{BROKERS[1]}")
     assert pod["spec"]["containers"][0]["image"] == run(BINARY, "--version").strip().replace(" ", ":")
+    labels = pod["metadata"]["labels"]
+    assert (labels["team"], labels["app.kubernetes.io/component"]) == ("shop", "broker"), labels
     wait_for("the broker is live", lambda: probe(pod, waiting.address, "livenessProbe"))
     assert not probe(pod, waiting.address, "readinessProbe")
 

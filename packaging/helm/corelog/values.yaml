@@ -1,6 +1,7 @@
 # See docs/deployment.md.
 
-# The three values of the node label `zoneLabel`. They cannot be changed or reordered after the installation.
+# Three values of the node label `zoneLabel`, or one for a cluster that need not survive the loss of a zone. They cannot be
+# changed or reordered after the installation.
 zones: []
 zoneLabel: topology.kubernetes.io/zone
 # Decommission a broker before you lower this number.
@@ -100,6 +101,8 @@ serviceAccount:
   annotations: {}
 
 clusterDomain: cluster.local
+# Further labels of all pods. Those of the chart take precedence, because its selectors need them.
+podLabels: {}
 # The following values apply to the brokers.
 # An evicted broker waits until it can be stopped, for all but the last 300 s of this period.
 terminationGracePeriodSeconds: 540

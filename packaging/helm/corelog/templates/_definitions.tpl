@@ -19,6 +19,15 @@ helm.sh/chart: {{ print .Chart.Name "-" .Chart.Version | replace "+" "_" }}
 app.kubernetes.io/component: broker
 {{- end }}
 
+{{/* The labels of a pod, as JSON. Takes the root and the labels that distinguish the pod. */}}
+{{- define "corelog.podLabels" -}}
+{{- $root := first . }}
+{{- $labels := include "corelog.selector" $root | fromYaml }}
+{{- $version := $root.Values.image.tag | default $root.Chart.AppVersion | splitList "@" | first | trunc 63 | trimAll "-_." }}
+{{- $usual := dict "app.kubernetes.io/version" $version "app.kubernetes.io/managed-by" $root.Release.Service }}
+{{- merge $labels (last .) $root.Values.podLabels $usual | toJson }}
+{{- end }}
+
 {{/* The host of the client Service, and the domain of the brokers' own hosts. */}}
 {{- define "corelog.host" -}}
 {{ include "corelog.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
@@ -33,7 +42,7 @@ app.kubernetes.io/component: broker
 {{- range $ordinal := until (int .Values.brokersPerZone) }}
 {{- range $index, $zone := $.Values.zones }}
 {{- $pod := printf "%s-%s-%d" (include "corelog.name" $) (index (list "a" "b" "c") $index) $ordinal }}
-{{- $id := add (mul $ordinal 3) $index 1 }}
+{{- $id := add (mul $ordinal (len $.Values.zones)) $index 1 }}
 {{- $port := ternary (add $.Values.external.firstNodePort $id -1) 9094 (eq $.Values.external.type "NodePort") }}
 {{- $host := print $pod "." (include "corelog.domain" $) }}
 {{- $brokers = append $brokers (dict "id" $id "zone" $zone "pod" $pod "host" $host "externalPort" $port) }}

@@ -41,9 +41,7 @@ spec:
       zone: {{ $letter }}
   template:
     metadata:
-      labels:
-        {{- include "corelog.brokerSelector" . | nindent 8 }}
-        zone: {{ $letter }}
+      labels: {{ include "corelog.podLabels" (list . (dict "app.kubernetes.io/component" "broker" "zone" $letter)) }}
       annotations:
         {{- $external := pick .Values.external "type" "domain" "firstNodePort" | toJson }}
         checksum/settings: {{ print (include "corelog.settings" .) $external | sha256sum | quote }}

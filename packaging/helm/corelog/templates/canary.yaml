@@ -33,9 +33,7 @@ spec:
       app.kubernetes.io/component: canary
   template:
     metadata:
-      labels:
-        {{- include "corelog.selector" . | nindent 8 }}
-        app.kubernetes.io/component: canary
+      labels: {{ include "corelog.podLabels" (list . (dict "app.kubernetes.io/component" "canary")) }}
     spec:
       {{- include "corelog.pod" . | nindent 6 }}
       affinity:

@@ -16,7 +16,7 @@ data:
     {{- end }}
   {{- range $broker := $brokers }}
   {{- $seeds := list }}
-  {{- range slice $brokers 0 3 }}
+  {{- range slice $brokers 0 (min 3 (len $brokers)) }}
   {{- if ne .pod $broker.pod }}{{ $seeds = append $seeds (print .host ":9192") }}{{ end }}
   {{- end }}
   {{ .pod }}.toml: |
