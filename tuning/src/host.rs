@@ -7,6 +7,9 @@ use crate::calibration::Machine;
 
 /// The position of `io_ticks` in a device's `stat` file (Linux, `Documentation/block/stat.rst`).
 const BUSY_MS_FIELD: usize = 9;
+/// The position of `steal` in a `cpu` line of `/proc/stat`, and the unit of that line.
+const STEAL_FIELD: usize = 8;
+const TICK_US: u64 = 10_000;
 
 /// Describes the local machine from `/proc`. Unavailable fields are empty or zero.
 pub fn current_machine() -> Machine {
@@ -27,6 +30,35 @@ pub fn host_cpus() -> u32 {
     let text = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let processors = text.lines().filter(|line| line.starts_with("processor"));
     processors.count() as u32
+}
+
+/// The time for which runnable tasks have waited for a CPU, in microseconds, or `None` if the kernel does not report it
+/// (Linux, `Documentation/accounting/psi.rst`).
+pub fn cpu_pressure_us() -> Option<u64> {
+    parse_pressure_us(&fs::read_to_string("/proc/pressure/cpu").ok()?)
+}
+
+fn parse_pressure_us(text: &str) -> Option<u64> {
+    let line = text.lines().find(|line| line.starts_with("some "))?;
+    line.split_once("total=")?.1.parse().ok()
+}
+
+/// The time for which the hypervisor has withheld the average CPU, in microseconds. See proc_stat(5).
+pub fn steal_us() -> Option<u64> {
+    parse_steal_us(&fs::read_to_string("/proc/stat").ok()?)
+}
+
+fn parse_steal_us(stat: &str) -> Option<u64> {
+    let mut lines = stat.lines().filter(|line| line.starts_with("cpu"));
+    let ticks: u64 = lines
+        .next()?
+        .split_whitespace()
+        .nth(STEAL_FIELD)?
+        .parse()
+        .ok()?;
+    ticks
+        .checked_mul(TICK_US)?
+        .checked_div(lines.count() as u64)
 }
 
 /// The sysfs directory of a disk or a partition.
@@ -87,6 +119,15 @@ fn read_proc_field(path: &str, name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn parses_cpu_pressure_and_steal_time() {
+        let pressure =
+            "some avg10=1.50 avg60=0.20 avg300=0.00 total=4711\nfull avg10=0.00 total=0\n";
+        assert_eq!(parse_pressure_us(pressure), Some(4_711));
+        let stat = "cpu  1 2 3 4 5 6 7 30 0 0\ncpu0 1 2 3 4 5 6 7 10 0 0\ncpu1 0 0 0 0 0 0 0 20 0 0\nintr 9\n";
+        assert_eq!(parse_steal_us(stat), Some(150_000));
+    }
 
     #[test]
     fn path_belongs_to_its_innermost_mount() {

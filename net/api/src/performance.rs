@@ -160,6 +160,12 @@ pub struct Resources {
     /// The memory of the host.
     pub memory_bytes: u64,
     pub kernel: String,
+    /// The time for which tasks on the host have waited for a CPU. Null if the kernel has no pressure stall information.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub cpu_pressure_us: Option<u64>,
+    /// The time for which the hypervisor has withheld the average CPU of the host.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub steal_us: Option<u64>,
     pub cores: Vec<CoreUsage>,
     pub drives: Vec<DriveUsage>,
 }
@@ -210,6 +216,16 @@ impl Resources {
         drives
             .map(|(drive, before)| Some(self.fraction(earlier, drive.busy_us?, before.busy_us?)))
             .collect()
+    }
+
+    /// The fraction of the time since `earlier` for which tasks on the host waited for a CPU.
+    pub fn cpu_pressure(&self, earlier: &Self) -> Option<f64> {
+        Some(self.fraction(earlier, self.cpu_pressure_us?, earlier.cpu_pressure_us?))
+    }
+
+    /// The fraction of the host's CPU time since `earlier` that the hypervisor withheld.
+    pub fn steal(&self, earlier: &Self) -> Option<f64> {
+        Some(self.fraction(earlier, self.steal_us?, earlier.steal_us?))
     }
 
     /// The bytes that all cores have written.

@@ -133,6 +133,8 @@ impl Snapshot {
         let mut latency = PublishLatency::default();
         let mut cores = Vec::new();
         let mut drives = Vec::new();
+        let mut pressures = Vec::new();
+        let mut steals = Vec::new();
         for (id, after) in &self.0 {
             let Some(before) = earlier.0.get(id) else {
                 continue;
@@ -142,6 +144,8 @@ impl Snapshot {
                 utilization,
             };
             latency.merge(&after.latency.since(&before.latency));
+            pressures.extend(after.resources.cpu_pressure(&before.resources).map(named));
+            steals.extend(after.resources.steal(&before.resources).map(named));
             cores.extend(
                 after
                     .resources
@@ -178,6 +182,8 @@ impl Snapshot {
             stages: stages.collect(),
             core: busiest(cores),
             drive: busiest(drives),
+            cpu_pressure: busiest(pressures),
+            steal: busiest(steals),
         }
     }
 }

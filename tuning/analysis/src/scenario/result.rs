@@ -203,6 +203,10 @@ pub struct BrokerUsage {
     pub core: Option<Busiest>,
     /// The busiest drive.
     pub drive: Option<Busiest>,
+    /// The host on which tasks waited for a CPU for the largest share of the time.
+    pub cpu_pressure: Option<Busiest>,
+    /// The host with the largest share of steal time.
+    pub steal: Option<Busiest>,
 }
 
 /// One point of the plots.

@@ -209,7 +209,16 @@ fn bottleneck_distinguishes_generators_brokers_and_the_network() {
     run.phases[PEAK].brokers.p99_ms = Some(5.0);
     assert_names(&run, "network");
     run.phases[PEAK].brokers.p99_ms = Some(300.0);
-    assert_names(&run, "drives");
+    run.phases[PEAK].brokers.drive = busy("broker 1", 0.99);
+    assert_names(&run, "no bottleneck");
+    run.phases[PEAK].brokers.stages[0].p99_ms = 290.0;
+    assert_names(&run, "drives were the limit");
+    run.phases[PEAK].brokers.drive = busy("broker 1", 0.32);
+    assert_names(&run, "no bottleneck");
+    run.phases[PEAK].brokers.cpu_pressure = busy("broker 3", 0.6);
+    assert_names(&run, "broker 3, tasks waited for a CPU 60%");
+    run.phases[PEAK].brokers.steal = busy("broker 1", 0.2);
+    assert_names(&run, "broker 1 had 20% steal time");
     run.phases[PEAK].brokers.core = busy("broker 2", 0.95);
     assert_names(&run, "a core of broker 2");
     run.phases[PEAK].generator = busy("agent", 0.95);

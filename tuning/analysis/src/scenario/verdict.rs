@@ -10,6 +10,12 @@ use super::{Busiest, Expectation, PhaseResult, ScenarioResult, Style};
 pub const GENERATOR_SATURATION: f64 = 0.9;
 /// A core that is busy for this share of the time delays its requests.
 const CORE_SATURATION: f64 = 0.85;
+/// A drive that is busy for less than this share of the time is not the limit.
+const DRIVE_SATURATION: f64 = 0.8;
+/// A host on which tasks wait for a CPU for this share of the time is overloaded.
+const PRESSURE_HIGH: f64 = 0.25;
+/// This share of steal time dominates the latency.
+const STEAL_HIGH: f64 = 0.05;
 
 /// One condition that a run must meet.
 #[derive(Clone, Debug, Serialize)]
@@ -257,19 +263,36 @@ impl PhaseResult {
             );
         }
         let brokers = &self.brokers;
-        if let Some(core) = &brokers.core
-            && core.utilization >= CORE_SATURATION
-        {
+        if let Some(core) = at_least(&brokers.core, CORE_SATURATION) {
             return format!(
                 "the brokers' CPUs were the limit: {}",
                 describe("core", core)
             );
         }
+        // A core that waits for a CPU looks idle, and notices completed writes late. Every stage is then long.
+        if let Some(Busiest { host, utilization }) = at_least(&brokers.steal, STEAL_HIGH) {
+            return format!(
+                "the CPUs of the hosts were the limit: that of {host} had {:.0}% steal time. Use dedicated CPUs",
+                utilization * 100.0
+            );
+        }
+        if let Some(Busiest { host, utilization }) = at_least(&brokers.cpu_pressure, PRESSURE_HIGH)
+        {
+            return format!(
+                "the CPUs of the hosts were the limit: on that of {host}, tasks waited for a CPU {:.0}% of the time. \
+                 Move other processes away, or add CPUs",
+                utilization * 100.0
+            );
+        }
         let target_ms = match self.expect.ack_p99_ms {
             Some(target_ms) if !self.meets_latency_target() => target_ms,
-            _ => return "fetching was the limit, with CPU to spare: check the drives' read rate, the network and the quotas".into(),
+            _ => {
+                return format!(
+                    "the consumers did not catch up, and {}. Check the network and the quotas",
+                    self.no_evidence()
+                );
+            }
         };
-        // A drive that is always busy may still accept more requests, so its latency decides.
         let longest = brokers
             .stages
             .iter()
@@ -284,17 +307,43 @@ impl PhaseResult {
                 format_number(p99_ms)
             );
         }
-        let resource = match stage.name {
-            "queue" => "the brokers' CPUs",
-            "replication" => "the followers or the links to them",
-            _ => "the writes to the drives",
-        };
-        format!(
-            "{resource} were the limit: the {} stage had a p99 of {} ms",
+        let latency = format!(
+            "the {} stage had a p99 of {} ms",
             stage.name,
             format_number(stage.p99_ms)
+        );
+        let is_dominant = stage.p99_ms >= p99_ms / 2.0;
+        // A drive that is always busy may still accept more requests, so its stage must also be long.
+        match (stage.name, at_least(&brokers.drive, DRIVE_SATURATION)) {
+            ("collection" | "disk", Some(drive)) if is_dominant => format!(
+                "the writes to the drives were the limit: {latency}, and {}",
+                describe("drive", drive)
+            ),
+            ("replication", _) if is_dominant => {
+                format!("the followers or the links to them were the limit: {latency}")
+            }
+            _ => format!("{latency}, but {}", self.no_evidence()),
+        }
+    }
+
+    /// States that no resource can be blamed, with what was measured.
+    fn no_evidence(&self) -> String {
+        let percent = |busiest: &Option<Busiest>| match busiest {
+            Some(busiest) => format!("{:.0}%", busiest.utilization * 100.0),
+            None => "unknown".to_owned(),
+        };
+        format!(
+            "the measurements show no bottleneck (busiest core {}, busiest drive {}, CPU pressure {}, steal time {})",
+            percent(&self.brokers.core),
+            percent(&self.brokers.drive),
+            percent(&self.brokers.cpu_pressure),
+            percent(&self.brokers.steal)
         )
     }
+}
+
+fn at_least(busiest: &Option<Busiest>, share: f64) -> Option<&Busiest> {
+    busiest.as_ref().filter(|found| found.utilization >= share)
 }
 
 fn describe(resource: &str, Busiest { host, utilization }: &Busiest) -> String {

@@ -5,10 +5,13 @@ use std::sync::Arc;
 use corelog_engine::ids::{CoreIndex, TenantId};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{Action, Tenant};
-use corelog_net::operations::performance::{CoreUsage, DriveUsage, Latency, Resources};
+use corelog_net::operations::performance::{
+    CoreUsage, Diagnostics, DriveUsage, Latency, Resources,
+};
 use corelog_runtime::channel::reply;
 use corelog_runtime::{blocking, timeout, yield_now};
-use corelog_tuning::host::{BlockDevice, current_machine, host_cpus};
+use corelog_shard::recent_log;
+use corelog_tuning::host::{BlockDevice, cpu_pressure_us, current_machine, host_cpus, steal_us};
 
 use super::REPORT_TIMEOUT;
 use crate::latency::{LatencyReport, Selection};
@@ -106,6 +109,8 @@ impl Performance<'_> {
                 cpus: host_cpus(),
                 memory_bytes: machine.memory_bytes,
                 kernel: machine.kernel,
+                cpu_pressure_us: cpu_pressure_us(),
+                steal_us: steal_us(),
                 cores: cores.collect(),
                 drives: drives.collect(),
             }
