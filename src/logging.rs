@@ -1,19 +1,23 @@
-//! The broker's log: filtered by `log_level` or `CORELOG_LOG`, rate-limited, and queued for standard error.
+//! The broker's log: filtered by `log_level` or `CORELOG_LOG`, rate-limited, and queued for standard error. The last lines
+//! also stay in memory.
 //!
 //! Invariants:
 //! 1. No filter enables the debug or trace output of a library. HTTP clients and TLS dump requests there, with their credentials.
 //! 2. An event is one line of bounded length, without control characters or the credentials of a URL.
 
-use std::fmt;
 use std::sync::OnceLock;
+use std::{fmt, io};
 
 use anstream::ColorChoice;
+use anstream::adapter::strip_str;
 use corelog_node::{LIBRARY_DIRECTIVES, LogFilter, redact_urls};
 use corelog_shard::log_limiter::{LogLimiter, SuppressionReporter};
+use corelog_shard::recent_log;
 use tracing::{Event, Level, Metadata, Subscriber};
 use tracing_subscriber::field::RecordFields;
 use tracing_subscriber::filter::{ParseError, Targets, filter_fn};
 use tracing_subscriber::fmt::format::{DefaultFields, FormatFields, Writer};
+use tracing_subscriber::fmt::writer::MakeWriterExt;
 use tracing_subscriber::layer::{Context, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, reload};
@@ -63,6 +67,21 @@ impl<'writer> FormatFields<'writer> for SafeFields {
     }
 }
 
+/// Keeps lines for a debug bundle, without their colors. Each write is a whole line.
+struct RecentLog;
+
+impl io::Write for RecentLog {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        let text = strip_str(&String::from_utf8_lossy(line)).to_string();
+        recent_log::push(text.trim_end());
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
 /// Installs the global subscriber. The caller keeps the reporter until the broker has stopped.
 pub fn init() -> Result<(SuppressionReporter, LogFilter), Failure> {
     let (limiter, reporter) = LogLimiter::start(stderr::dropped_lines)
@@ -75,11 +94,11 @@ pub fn init() -> Result<(SuppressionReporter, LogFilter), Failure> {
     })?;
     let (filter, handle) = reload::Layer::new(filter);
     let format = tracing_subscriber::fmt::layer()
-        .with_ansi(anstream::AutoStream::choice(&std::io::stderr()) != ColorChoice::Never)
+        .with_ansi(anstream::AutoStream::choice(&io::stderr()) != ColorChoice::Never)
         .fmt_fields(SafeFields)
         // These errors would bypass the queue.
         .log_internal_errors(false)
-        .with_writer(|| Stderr);
+        .with_writer((|| Stderr).and((|| RecentLog).with_max_level(Level::INFO)));
     tracing_subscriber::registry()
         .with(format)
         .with(RateLimit(limiter))
@@ -116,7 +135,7 @@ mod tests {
 
     #[test]
     fn event_is_one_short_line_without_control_characters_or_credentials() {
-        let (mut reader, writer) = std::io::pipe().unwrap();
+        let (mut reader, writer) = io::pipe().unwrap();
         let subscriber = tracing_subscriber::fmt()
             .with_ansi(false)
             .fmt_fields(SafeFields)

@@ -17,6 +17,7 @@ pub mod counters;
 pub mod latency;
 pub mod audit;
 pub mod log_limiter;
+pub mod recent_log;
 pub mod stop_signal;
 pub mod semaphore;
 mod memory_pool;

@@ -5,6 +5,7 @@ pub mod broker;
 pub mod canary;
 pub mod cluster;
 pub mod consume;
+pub mod debug;
 pub mod dlq;
 pub mod group;
 pub mod log;

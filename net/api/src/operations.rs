@@ -658,6 +658,13 @@ operations! {
         document: [errors(&[503])],
     }
 
+    /// Get the version, the startup settings and the recent log of this broker.
+    DescribeDiagnostics: GET "/v1/broker/diagnostics" {
+        call: describe_diagnostics,
+        response: 200 performance::Diagnostics,
+        priority: Admin, memory: Unpaged, quota: Monitoring,
+    }
+
     /// List the drives of the brokers.
     ListDrives: GET "/v1/cluster/drives" {
         call: list_drives(query: DriveQuery),

@@ -1,7 +1,9 @@
-//! The latencies and the resource usage of the broker that responds.
+//! The latencies, the resource usage and the diagnostics of the broker that responds.
 //!
 //! All values accumulate from the start of the broker. For an interval, subtract an earlier response of the same broker.
 //! For a cluster, merge the differences of its brokers.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -145,6 +147,18 @@ impl Histogram {
         let sum_us = self.sum_us.checked_sub(earlier.sum_us)?;
         Some(Self { sum_us, buckets })
     }
+}
+
+/// What a bug report needs to know about a broker. It contains no credentials.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Diagnostics {
+    pub broker_id: u32,
+    pub version: String,
+    /// The settings that are read only at startup, with their values as in a configuration file.
+    pub settings: BTreeMap<String, String>,
+    /// The last 256 KiB of the log at the level `info` and above, the oldest line first.
+    pub log: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use std::fmt::Display;
 use std::str::FromStr;
 
 use corelog_engine::metadata::{ClusterSetting, Config};
+use corelog_store::redact_urls;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -48,6 +49,16 @@ impl<T: FromStr<Err: Display> + Serialize + DeserializeOwned> Field for T {
 
     fn to_json(&self) -> String {
         serde_json::to_string(self).unwrap_or_default()
+    }
+}
+
+impl Settings {
+    /// The keys of the settings that are read only at startup, and their values as in a configuration file. Only a URL can
+    /// contain a credential, and that is removed. All other secrets are in files.
+    pub fn redacted(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let mut settings = self.clone();
+        ROWS.iter()
+            .map(move |row| (row.key, redact_urls(&(row.field)(&mut settings).to_json())))
     }
 }
 
@@ -117,5 +128,21 @@ impl Setting {
             // These are numbers and booleans, whose JSON form is their text.
             Self::Live(_) => self.set_text(settings, &value.to_string()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn credentials_in_urls_are_redacted() {
+        let settings = Settings {
+            oauth_jwks: "https://id:hunter2@host/keys?token=hunter2".into(),
+            ..Settings::default()
+        };
+        let found = settings.redacted().find(|(key, _)| *key == "oauth_jwks");
+        let expected = r#""https://[redacted]@host/keys?[redacted]""#;
+        assert_eq!(found.unwrap().1, expected);
     }
 }

@@ -146,7 +146,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
             (Acls(&[("cluster", "describe_configs")]), Null)
         }
         "describe_latency" => (Acls(&[("cluster", "describe_configs")]), Null),
-        "describe_resources" => (Operator, Null),
+        "describe_resources" | "describe_diagnostics" => (Operator, Null),
         "create_tenant" => (Operator, json!({ "name": "created" })),
         "change_tenant" => (Operator, json!({ "weight": 9 })),
         "change_quotas" => (Operator, json!({ "ingress_bytes_per_s": null })),

@@ -1,4 +1,4 @@
-//! `/v1/broker`: the latencies and the resource usage of this broker.
+//! `/v1/broker`: the latencies, the resource usage and the diagnostics of this broker.
 
 use corelog_net::http::{HttpResponse, Problem};
 use corelog_net::operations::performance::LatencyQuery;
@@ -17,4 +17,11 @@ pub(crate) async fn describe_latency(
 pub(crate) async fn describe_resources(context: &RequestContext) -> Result<HttpResponse, Problem> {
     let resources = context.service.performance().resources().await?;
     Ok(HttpResponse::json(200, &resources))
+}
+
+pub(crate) async fn describe_diagnostics(
+    context: &RequestContext,
+) -> Result<HttpResponse, Problem> {
+    let diagnostics = context.service.performance().diagnostics()?;
+    Ok(HttpResponse::json(200, &diagnostics))
 }

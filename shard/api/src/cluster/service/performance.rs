@@ -1,4 +1,4 @@
-//! The latencies and the resource usage of this broker.
+//! The latencies, the resource usage and the diagnostics of this broker.
 
 use std::sync::Arc;
 
@@ -116,6 +116,20 @@ impl Performance<'_> {
             }
         };
         Ok(blocking(describe).await)
+    }
+
+    /// The version, the startup settings and the recent log. It needs neither the other cores nor a quorum.
+    pub fn diagnostics(self) -> Result<Diagnostics, Rejection> {
+        self.service.authorize(Action::DescribeCluster)?;
+        let settings = self.service.shard.settings();
+        let startup = settings.startup.redacted();
+        let log = recent_log::lines();
+        Ok(Diagnostics {
+            broker_id: settings.broker.get(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            settings: startup.map(|(key, value)| (key.into(), value)).collect(),
+            log: log.iter().map(ToString::to_string).collect(),
+        })
     }
 
     /// A sum without some cores would look like a restart to a client that subtracts two responses.
