@@ -90,6 +90,12 @@ enum Command {
     Quota(command::quota::QuotaCommand),
     /// Show the user, role and tenant of the configured credentials.
     Whoami(command::user::WhoamiArguments),
+    /// Save the connection settings of clusters, and switch between them.
+    #[command(subcommand)]
+    Profile(command::profile::ProfileCommand),
+    /// Collect diagnostics.
+    #[command(subcommand)]
+    Debug(command::debug::DebugCommand),
     /// Read segment files, or accept their loss, without a broker.
     #[command(subcommand)]
     Log(command::log::LogCommand),
@@ -151,6 +157,8 @@ fn run(command: Command, output: &Output) -> Result<(), Failure> {
         Command::Acl(command) => command::acl::run(&command, output),
         Command::Quota(command) => command::quota::run(&command, output),
         Command::Whoami(arguments) => command::user::whoami(&arguments, output),
+        Command::Profile(command) => command::profile::run(&command, output),
+        Command::Debug(command) => command::debug::run(&command, output),
         Command::Log(command) => command::log::run(&command, output),
         Command::Canary(arguments) => command::canary::run(&arguments, output),
         Command::Tune(command) => command::tune::run(&command, output),

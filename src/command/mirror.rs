@@ -46,7 +46,7 @@ pub struct Target {
     /// Omit this topic, or this prefix if it ends in * (repeatable).
     #[arg(long, value_name = "TOPIC")]
     exclude: Vec<String>,
-    /// The cluster with the mirrors: a profile file, or bootstrap brokers as HOST:PORT,...
+    /// The cluster with the mirrors: a profile, or bootstrap brokers as HOST:PORT,...
     #[arg(long, value_name = "CLUSTER")]
     target: String,
 }
@@ -54,7 +54,7 @@ pub struct Target {
 /// Both clusters and the topics.
 #[derive(Args, Debug)]
 pub struct Link {
-    /// The cluster with the primary topics: a profile file, or bootstrap brokers as HOST:PORT,...
+    /// The cluster with the primary topics: a profile, or bootstrap brokers as HOST:PORT,...
     #[arg(long, value_name = "CLUSTER")]
     source: String,
     #[command(flatten)]

@@ -10,6 +10,7 @@ pub mod failure;
 pub mod forwarded;
 pub mod http_client;
 pub mod invocation;
+pub mod named_profiles;
 pub mod output;
 pub mod profile;
 pub mod secret;

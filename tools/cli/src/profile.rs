@@ -1,10 +1,12 @@
 //! Client profiles: the addresses, TLS settings and credentials of the client commands.
 //!
-//! Precedence, highest first: flag, environment variable, profile file.
+//! Precedence, highest first: flag, environment variable, profile file. That file is the one that `--profile` or
+//! `CORELOG_PROFILE` selects, or else the current one of the [named profiles](crate::named_profiles).
 //!
 //! Invariants:
 //! 1. No flag takes a secret, and no error message contains one.
 //! 2. The password in a profile file is never combined with another user name.
+//! 3. The current profile is never combined with other bootstrap brokers, which may belong to another cluster.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,6 +19,7 @@ use corelog_client::transport::{CertificateFiles, ClientSettings, Tls, TlsSettin
 use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
+use crate::named_profiles;
 use crate::secret::{PrivateFile, Secret};
 
 /// The keys of a profile file, and the flags that override them.
@@ -24,8 +27,9 @@ use crate::secret::{PrivateFile, Secret};
 #[command(next_help_heading = "Connection")]
 #[serde(deny_unknown_fields)]
 pub struct Profile {
-    /// TOML file with addresses, TLS settings and credentials. Defaults to CORELOG_PROFILE.
-    #[arg(id = "profile", long = "profile", value_name = "FILE")]
+    /// A named profile, or a TOML file with addresses, TLS settings and credentials. Defaults to CORELOG_PROFILE, or without
+    /// --bootstrap to the one chosen with `corelog profile use`.
+    #[arg(id = "profile", long = "profile", value_name = "NAME|FILE")]
     #[serde(skip)]
     pub path: Option<PathBuf>,
     /// Bootstrap brokers, separated by commas.
@@ -85,11 +89,15 @@ impl Profile {
         let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
         self.password = variable("CORELOG_PASSWORD").map(Secret);
         self.token = variable("CORELOG_TOKEN").map(Secret);
-        if let Some(path) = self
+        let mut path = self
             .path
             .take()
-            .or(variable("CORELOG_PROFILE").map(PathBuf::from))
-        {
+            .or(variable("CORELOG_PROFILE").map(PathBuf::from));
+        // An empty CORELOG_PROFILE selects no profile.
+        if path.is_none() && self.bootstrap.is_none() && env::var_os("CORELOG_PROFILE").is_none() {
+            path = named_profiles::current()?.map(PathBuf::from);
+        }
+        if let Some(path) = path {
             self = self.overriding(Self::read(&path)?);
         }
         self.load_secrets()
@@ -105,15 +113,16 @@ impl Profile {
         Ok(self)
     }
 
-    /// Reads a profile file. Relative paths in it are relative to its directory.
+    /// Reads a named profile or a file. Relative paths in it are relative to its directory.
     pub fn read(path: &Path) -> Result<Self, Failure> {
         Self::read_with(path, |cause| {
-            format!("{cause}; check --profile and CORELOG_PROFILE")
+            format!("{cause}; check --profile, CORELOG_PROFILE and `corelog profile list`")
         })
     }
 
     /// Like [`Self::read`]. If the file is unreadable, `explain` adds where its name came from.
     pub fn read_with(path: &Path, explain: impl FnOnce(&str) -> String) -> Result<Self, Failure> {
+        let path = &named_profiles::locate(path);
         let name = path.display();
         let text = fs::read_to_string(path).map_err(|error| {
             Failure::usage(explain(&format!("failed to read profile {name}: {error}")))
@@ -127,17 +136,22 @@ impl Profile {
                 error.message()
             ))
         })?;
-        let files = [
-            &mut profile.ca_file,
-            &mut profile.certificate_file,
-            &mut profile.key_file,
-            &mut profile.password_file,
-            &mut profile.token_file,
-        ];
-        for file in files.into_iter().flatten() {
+        for file in profile.files() {
             *file = path.with_file_name(&file);
         }
         Ok(profile)
+    }
+
+    /// The paths of the files that the profile refers to.
+    fn files(&mut self) -> impl Iterator<Item = &mut PathBuf> {
+        let files = [
+            &mut self.ca_file,
+            &mut self.certificate_file,
+            &mut self.key_file,
+            &mut self.password_file,
+            &mut self.token_file,
+        ];
+        files.into_iter().flatten()
     }
 
     fn overriding(mut self, file: Self) -> Self {
@@ -211,6 +225,17 @@ impl Profile {
         let text = toml::to_string(self)
             .map_err(|error| Failure::new(format!("failed to serialize the profile: {error}")))?;
         PrivateFile::stage(path, &text)
+    }
+
+    /// Saves this profile under a name that is not in use, and returns its file.
+    pub fn save_as(mut self, name: &str) -> Result<PathBuf, Failure> {
+        for path in self.files() {
+            *path =
+                std::path::absolute(&*path).map_err(|error| Failure::io(path.display(), &error))?;
+        }
+        let file = named_profiles::new_file(name)?;
+        self.stage(&file)?.commit()?;
+        Ok(file)
     }
 
     /// Whether connections use TLS.

@@ -22,7 +22,7 @@ pub fn add_equivalent(mut error: Error) -> Error {
 
 fn equivalent(argument: &str) -> Option<&'static str> {
     Some(match argument {
-        "-X" | "-F" | "--command-config" | "profile" => {
+        "-X" | "-F" | "--command-config" => {
             "client commands take a TOML file with --profile, or flags such as --ca-file and --auth-user"
         }
         "--user" | "--username" => "to log in, pass --auth-user and set CORELOG_PASSWORD",
