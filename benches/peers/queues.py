@@ -45,7 +45,7 @@ class Queue:
 
     def publisher(self, topic):
         """Returns a command that publishes the lines KEY:VALUE of its input."""
-        return [self.corelog, "publish", topic, "--key-delimiter=:", "--linger-ms=0", f"--bootstrap={self.bootstrap()}"]
+        return [self.corelog, "publish", topic, "--key-delimiter=:", "--linger=0", f"--bootstrap={self.bootstrap()}"]
 
     def start_worker(self, topic, log, concurrency):
         with open(log, "a") as output:

@@ -97,6 +97,9 @@ class KafkaProtocolSystem(System):
         return [self.corelog, "bench", "--json"]
 
     def load(self, kind, topic, **options):
+        for name, flag, unit in (("seconds", "duration", "s"), ("warm_up_seconds", "warm_up", "s"), ("linger_ms", "linger", "ms")):
+            if name in options:
+                options[flag] = f"{options.pop(name)}{unit}"
         return super().load(kind, topic=topic, bootstrap=self.bootstrap(), **options)
 
     def keyed(self, topic, **options):
@@ -143,7 +146,7 @@ class KafkaProtocolSystem(System):
 
     def publishers(self, topic):
         """Starts one publisher per partition. Each sends an initial record, then one record per input line."""
-        command = [self.corelog, "publish", topic, "--linger-ms", "0", "--bootstrap", self.bootstrap(), "--partition"]
+        command = [self.corelog, "publish", topic, "--linger", "0", "--bootstrap", self.bootstrap(), "--partition"]
         result = []
         for partition in range(PARTITIONS):
             process = start([*command, partition], os.devnull, stdin=subprocess.PIPE, text=True)

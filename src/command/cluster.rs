@@ -200,11 +200,11 @@ pub struct DrainArguments {
 /// Arguments of `decommission`.
 #[derive(Args, Debug)]
 pub struct DecommissionArguments {
-    /// Wait until the broker can be shut down, and print what remains to be done.
+    /// Return at once, instead of waiting until the broker can be shut down.
     #[arg(long)]
-    wait: bool,
+    no_wait: bool,
     /// End the decommission. The broker keeps its remaining replicas, and receives new ones.
-    #[arg(long, conflicts_with = "wait")]
+    #[arg(long, conflicts_with = "no_wait")]
     cancel: bool,
     #[command(flatten)]
     target: BrokerArguments,

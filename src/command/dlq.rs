@@ -35,7 +35,7 @@ use crate::units::{counted, one_of};
 /// Interval between progress requests.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long a running redrive makes no progress before `--wait` explains why.
+/// How long a running redrive makes no progress before the command explains why.
 const STALL_NOTICE_DELAY: Duration = Duration::from_secs(5);
 
 /// How long `show --payload-file` waits for the dead letter's record, in milliseconds.
@@ -83,10 +83,10 @@ struct Filter {
     error_class: Option<ErrorClass>,
     /// Only failures from this time on: an age such as 1h, or a time such as 2026-01-31T12:00:00Z.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    since: Option<u64>,
+    from: Option<u64>,
     /// Only failures before this time.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    until: Option<u64>,
+    to: Option<u64>,
     /// Only this source partition.
     #[arg(short, long)]
     partition: Option<u32>,
@@ -158,7 +158,7 @@ pub struct ShowArguments {
 #[derive(Args, Debug)]
 pub struct RedriveArguments {
     /// Count the matching dead letters without delivering them.
-    #[arg(long, conflicts_with = "wait")]
+    #[arg(long, conflicts_with = "no_wait")]
     dry_run: bool,
     /// Deliver to this group instead, to test a fix. The original group is unchanged.
     #[arg(long, value_name = "GROUP")]
@@ -166,9 +166,9 @@ pub struct RedriveArguments {
     /// Maximum number of messages per second.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
-    /// Show the progress until all messages are queued for delivery.
+    /// Return at once, instead of waiting until all messages are queued for delivery.
     #[arg(long)]
-    wait: bool,
+    no_wait: bool,
     #[command(flatten)]
     subscription: SubscriptionArguments,
     #[command(flatten)]
@@ -196,7 +196,7 @@ pub struct StatusArguments {
     id: Option<String>,
     /// Show the progress until all messages are queued for delivery.
     #[arg(long, requires = "id")]
-    wait: bool,
+    follow: bool,
     #[command(flatten)]
     connection: ConnectionArguments,
 }
@@ -318,7 +318,7 @@ fn show(show: &ShowArguments, output: &Output) -> Result<(), Failure> {
     if let Some(path) = &show.payload_file {
         let [entry] = entries.as_slice() else {
             return Err(Failure::usage(format!(
-                "--payload-file needs one dead letter, but {} match; select one with --partition, --offset or --since",
+                "--payload-file needs one dead letter, but {} match; select one with --partition, --offset or --from",
                 entries.len()
             )));
         };
@@ -457,11 +457,11 @@ fn redrive(arguments: &RedriveArguments, output: &Output) -> Result<(), Failure>
     let redrive = brokers.call(&operations::create_redrive(group, &request).verbatim())?;
     note_pending(redrive.dead_letters_pending, output);
     let id = &redrive.id;
-    if arguments.wait {
+    if !arguments.no_wait {
         return wait(&brokers, group, id, output);
     }
     output.result(&redrive, |_| {
-        format!("started redrive {id}; follow it with `corelog dlq status {group} {id} --wait`")
+        format!("started redrive {id}; follow it with `corelog dlq status {group} {id} --follow`")
     })
 }
 
@@ -490,7 +490,7 @@ fn correct(arguments: &CorrectArguments, output: &Output) -> Result<(), Failure>
         found.extend(entries.filter(|entry| entry.redriven != Some(true)));
         if found.len() > 1 {
             return Err(Failure::usage(
-                "several dead letters match; select one with --partition, --offset or --since",
+                "several dead letters match; select one with --partition, --offset or --from",
             ));
         }
     }
@@ -539,7 +539,7 @@ fn status(arguments: &StatusArguments, output: &Output) -> Result<(), Failure> {
     let brokers = arguments.connection.discover()?;
     let group = &arguments.group;
     let redrives = match &arguments.id {
-        Some(id) if arguments.wait => return wait(&brokers, group, id, output),
+        Some(id) if arguments.follow => return wait(&brokers, group, id, output),
         Some(id) => vec![brokers.call(&operations::describe_redrive(group, id).verbatim())?],
         None => brokers.list(operations::list_redrives(group))?,
     };

@@ -111,8 +111,8 @@ pub struct PublishArguments {
     /// Maximum batch size in bytes. A longer line is sent in its own batch.
     #[arg(long, default_value_t = 256 << 10, value_parser = BYTES.range(0..=usize::MAX))]
     batch_bytes: usize,
-    /// How long a batch waits for more lines, in milliseconds.
-    #[arg(long, default_value_t = 5, value_parser = MILLISECONDS.range(0..=u64::MAX))]
+    /// How long a batch waits for more lines.
+    #[arg(long = "linger", value_name = "DURATION", default_value = "5ms", value_parser = MILLISECONDS.range(0..=u64::MAX))]
     linger_ms: u64,
     #[command(flatten)]
     bootstrap: Bootstrap,

@@ -56,15 +56,15 @@ pub struct SearchArguments {
     text: Option<String>,
     /// Only timestamps from this time on: an age such as 1h, or a time such as 2026-01-31T12:00:00Z.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    since: Option<u64>,
+    from: Option<u64>,
     /// Only timestamps before this time.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    until: Option<u64>,
-    /// Leave each partition at its first timestamp that is this far past --until, instead of reading to its end.
-    #[arg(long, value_name = "DURATION", requires = "until", value_parser = parse_duration_ms)]
+    to: Option<u64>,
+    /// Leave each partition at its first timestamp that is this far past --to, instead of reading to its end.
+    #[arg(long, value_name = "DURATION", requires = "to", value_parser = parse_duration_ms)]
     max_lateness: Option<u64>,
     /// Read only these partitions, separated by commas.
-    #[arg(short, long, alias = "partitions", value_delimiter = ',')]
+    #[arg(short, long, value_delimiter = ',')]
     partition: Vec<u32>,
     /// Read all partitions, for a key whose producer chooses partitions itself.
     #[arg(long, conflicts_with = "partition")]
@@ -74,7 +74,7 @@ pub struct SearchArguments {
     #[arg(value_parser = one_of::<Isolation>(&["read_uncommitted", "read_committed"]))]
     isolation: Option<Isolation>,
     /// Print new messages as they arrive, instead of the stored ones.
-    #[arg(long, visible_alias = "tail", conflicts_with_all = ["since", "until"])]
+    #[arg(long, visible_alias = "tail", conflicts_with_all = ["from", "to"])]
     follow: bool,
     /// Exit after this many messages.
     #[arg(short = 'n', long, value_parser = clap::value_parser!(u64).range(1..))]
@@ -107,8 +107,8 @@ impl SearchArguments {
             message_id: self.message_id.clone(),
             headers: self.header.iter().map(header).collect(),
             text: self.text.clone(),
-            from_ms: self.since,
-            to_ms: self.until,
+            from_ms: self.from,
+            to_ms: self.to,
         }
     }
 }

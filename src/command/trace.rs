@@ -44,10 +44,10 @@ pub struct TraceArguments {
     group: Option<String>,
     /// Only timestamps from this time on: an age such as 1h, or a time such as 2026-01-31T12:00:00Z.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    since: Option<u64>,
+    from: Option<u64>,
     /// Only timestamps before this time.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    until: Option<u64>,
+    to: Option<u64>,
     /// Print at most this many messages.
     #[arg(short = 'n', long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..))]
     max_records: u64,
@@ -66,8 +66,8 @@ pub fn run(arguments: &TraceArguments, output: &Output) -> Result<(), Failure> {
         partition: arguments.partition,
         offset: arguments.offset,
         all_partitions: Some(arguments.all_partitions),
-        from_ms: arguments.since,
-        to_ms: arguments.until,
+        from_ms: arguments.from,
+        to_ms: arguments.to,
         group: arguments.group.clone(),
         cursor: None,
     };
@@ -91,7 +91,7 @@ pub fn run(arguments: &TraceArguments, output: &Output) -> Result<(), Failure> {
             printed += 1;
             if printed == arguments.max_records {
                 notes.insert(
-                    "Stopped at --max-records. Use --since to see later messages.".to_owned(),
+                    "Stopped at --max-records. Use --from to see later messages.".to_owned(),
                 );
                 break 'pages;
             }

@@ -155,20 +155,20 @@ fn agents_accept_only_bounded_runs_for_their_cluster_and_stop_without_a_coordina
     start("bench agent --listen 0.0.0.0:0").assert_fails("--secret-file");
     let agents = [(); 2].map(|()| {
         start(&format!(
-            "bench agent --listen 127.0.0.1:0 --max-seconds 1000 -b {bootstrap}"
+            "bench agent --listen 127.0.0.1:0 --max-duration 1000s -b {bootstrap}"
         ))
     });
     let addresses = agents.each_ref().map(Process::agent_address).join(",");
     let publish = |bootstrap: &str, flags: &str| {
         start(&format!(
-            "bench publish --json -t load --rate 400 --warm-up-seconds 0 --threads 2 --agent {addresses} -b {bootstrap} {flags}"
+            "bench publish --json -t load --rate 400 --warm-up 0 --threads 2 --agent {addresses} -b {bootstrap} {flags}"
         ))
     };
 
     // Peers that never authenticate must not lock the coordinator out.
     let first_agent = agents[0].agent_address();
     let silent = [(); 100].map(|()| TcpStream::connect(&first_agent).unwrap());
-    let result = publish(&bootstrap, "--seconds 2").result();
+    let result = publish(&bootstrap, "--duration 2s").result();
     drop(silent);
     assert!(
         result["producers"] == 4 && result["generator_threads"] == 4 && result["errors"] == 0,
@@ -177,7 +177,7 @@ fn agents_accept_only_bounded_runs_for_their_cluster_and_stop_without_a_coordina
     let stored = start(&format!("bench consume --json -t load -b {bootstrap}")).result();
     assert_eq!(stored["records"], 800);
 
-    publish(&bootstrap, "--seconds 1001").assert_fails("--max-seconds");
+    publish(&bootstrap, "--duration 1001s").assert_fails("--max-duration");
     publish(&bootstrap, "--agent-secret-file secret").assert_fails("holds the agent's secret");
     publish(&other.kafka_address(), "").assert_fails("not the coordinator's cluster");
 
@@ -188,7 +188,7 @@ fn agents_accept_only_bounded_runs_for_their_cluster_and_stop_without_a_coordina
         )
     };
     wait_for_threads(0);
-    let coordinator = publish(&bootstrap, "--seconds 1000");
+    let coordinator = publish(&bootstrap, "--duration 1000s");
     wait_for_threads(2);
     publish(&bootstrap, "").assert_fails("another run");
     // A frozen coordinator keeps its connections, so the agents have to time out.
@@ -203,7 +203,7 @@ fn calibration_takes_its_load_from_agents() {
     let agents = [(); 2].map(|()| start(&format!("bench agent --listen 127.0.0.1:0 {connection}")));
     let addresses = agents.each_ref().map(Process::agent_address).join(",");
     let mut calibration = start(&format!(
-        "tune calibrate --cluster --quick --json --run-seconds 1 --threads 1 --agent {addresses} {connection}"
+        "tune calibrate --cluster --quick --json --run-duration 1s --threads 1 --agent {addresses} {connection}"
     ));
     // A second run shows that the search has accepted the result of the first.
     wait::for_state(
@@ -255,7 +255,7 @@ fn secured_cluster_is_verified_and_left_clean() {
     interrupted.assert_fails("interrupted");
 
     // No record is acknowledged within the producer's linger time.
-    let result = start(&format!("{run} --target-ms 1")).verified_result(1, 1);
+    let result = start(&format!("{run} --target-p99 1ms")).verified_result(1, 1);
     assert_eq!(result["passed"], false);
     wait_for_cleanup(&connection);
 }
@@ -265,7 +265,7 @@ fn local_cluster_is_the_default_and_the_stop_command_must_stop_a_zone() {
     if !crate::is_long() {
         return;
     }
-    let run = format!("{SMALL_RUN} --data-dir . --target-ms 60000 --stop-zone");
+    let run = format!("{SMALL_RUN} --data-dir . --target-p99 60000ms --stop-zone");
     start(&format!("{run} false")).assert_fails("the --stop-zone command failed");
     assert_eq!(
         start(&format!("{run} true")).verified_result(3, 1)["passed"],

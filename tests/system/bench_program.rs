@@ -85,7 +85,7 @@ fn program_beside_corelog_is_preferred_to_the_one_in_path() {
         install_script(&script, SCRIPT);
         for arguments in [
             "--json bench publish --help",
-            "tune disk --seconds 1",
+            "tune disk --duration 1s",
             "help tune plan",
         ] {
             let output = corelog.run(arguments);

@@ -89,7 +89,7 @@ fn interrupted_calibration_saves_results_cleans_up_and_resumes() {
         "saved workloads must not be measured again"
     );
 
-    let mismatched = calibrate(directory, "--target-p99-ms 20").output().unwrap();
+    let mismatched = calibrate(directory, "--target-p99 20ms").output().unwrap();
     assert!(!mismatched.status.success());
     let stderr = String::from_utf8_lossy(&mismatched.stderr);
     assert!(stderr.contains("different latency target"), "{stderr}");

@@ -303,7 +303,7 @@ fn topic_alter_is_atomic() {
     shell.run("topic create orders --partitions 2", "");
     let before = shell.setting("orders", "retention.ms");
 
-    let both = "topic alter orders --partitions 4 --config retention.ms=3600000";
+    let both = "topic alter orders --partitions 4 --config retention.ms=1h";
     assert_eq!(
         shell.run(&format!("{both} --dry-run"), ""),
         "topic orders: would be altered\n  partitions = 4\n  retention.ms = 3600000\n"
@@ -319,8 +319,7 @@ fn topic_alter_is_atomic() {
     assert_eq!(shell.partition_count("orders"), 4);
     assert_eq!(shell.setting("orders", "retention.ms"), "3600000");
 
-    let fewer =
-        shell.run_failing("topic alter orders --partitions 3 --config retention.ms=7200000");
+    let fewer = shell.run_failing("topic alter orders --partitions 3 --config retention.ms=2h");
     assert!(fewer.contains("partitions"), "{fewer}");
     let unknown = shell.run_failing("topic alter orders --partitions 8 --config retention.weeks=2");
     assert!(unknown.contains("retention.weeks"), "{unknown}");
@@ -503,7 +502,7 @@ fn sigint_stops_benchmark_and_prints_results() {
     let shell = Shell::start();
     for kind in ["publish", "round-trip"] {
         let arguments =
-            format!("bench {kind} --topic load --rate 100 --warm-up-seconds 0 --seconds 60 --json");
+            format!("bench {kind} --topic load --rate 100 --warm-up 0 --duration 60s --json");
         let child = shell.command(&arguments).spawn().unwrap();
         shell.wait_for_publishes();
         let output = interrupt(child);
@@ -555,7 +554,7 @@ fn probe_describes_machine_and_succeeds_despite_findings() {
 fn tune_core_reports_stages_and_baselines() {
     let directory = std::path::Path::new(env!("CARGO_TARGET_TMPDIR")).join("tune-core-test");
     let arguments = format!(
-        "tune core --data-dir {} --seconds 1 --json",
+        "tune core --data-dir {} --duration 1s --json",
         directory.display()
     );
     let measured = offline_command(&arguments).output().unwrap();
@@ -584,7 +583,7 @@ fn interrupt_measurement(kind: &str) {
     let directory = std::path::Path::new(env!("CARGO_TARGET_TMPDIR"));
     let directory = directory.join(format!("tune-{kind}-signal"));
     let arguments = format!(
-        "tune {kind} --data-dir {} --seconds 3600",
+        "tune {kind} --data-dir {} --duration 3600s",
         directory.display()
     );
     let child = offline_command(&arguments).spawn().unwrap();
@@ -614,7 +613,7 @@ fn tune_net_client_and_server_measure_and_exit() {
     stdout.read_line(&mut info).unwrap();
     let info: Value = serde_json::from_str(&info).unwrap();
     let address = info["address"].as_str().unwrap();
-    let connect = format!("tune net --seconds 1 --json --connect {address}");
+    let connect = format!("tune net --duration 1s --json --connect {address}");
     let measured = offline_command(&connect).output().unwrap();
     assert!(measured.status.success(), "{measured:?}");
     let report: Value = serde_json::from_slice(&measured.stdout).unwrap();

@@ -120,12 +120,12 @@ fn other_commands_work_without_io_uring() {
         assert!(output.status.success(), "{arguments}: {text}");
         text
     };
-    run("bench publish --topic load --partitions 1 --rate 100 --seconds 1");
+    run("bench publish --topic load --partitions 1 --rate 100 --duration 1s");
     run("bench consume --topic load --verify");
     assert!(broker.stop().unwrap().success());
     run(&format!("log verify {}", broker.data_directory().display()));
     assert!(run("tune probe --data-dir .").contains("epoll"));
     for measurement in ["net", "core --data-dir core", "disk --data-dir disk"] {
-        assert!(run(&format!("tune {measurement} --seconds 1")).contains(WARNING));
+        assert!(run(&format!("tune {measurement} --duration 1s")).contains(WARNING));
     }
 }

@@ -33,7 +33,7 @@ pub(super) fn run(arguments: &DecommissionArguments, output: &Output) -> Result<
         );
     }
     submit_change(connection, ClusterChange::Decommission { broker }, output)?;
-    if arguments.wait {
+    if !arguments.no_wait {
         wait(&connection.discover()?, broker, output)?;
     }
     Ok(())

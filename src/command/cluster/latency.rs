@@ -20,7 +20,7 @@ use crate::units::SECONDS;
 #[derive(Args, Debug)]
 pub struct LatencyArguments {
     /// How long to measure. With 0, show everything since each broker started.
-    #[arg(long, default_value_t = 5, value_parser = SECONDS.range::<u64>(0..=86_400))]
+    #[arg(long = "duration", value_name = "DURATION", default_value = "5s", value_parser = SECONDS.range::<u64>(0..=86_400))]
     seconds: u64,
     /// Defaults to all tenants for operators and monitors, and to your own for others.
     #[arg(long)]

@@ -55,7 +55,7 @@ pub struct SkipArguments {
 /// Arguments of `skip-matching`.
 #[derive(Args, Debug)]
 #[group(id = "filter", required = true, multiple = true)]
-#[group(args = ["all", "key_prefix", "error_class", "error_contains", "since", "until", "partition"])]
+#[group(args = ["all", "key_prefix", "error_class", "error_contains", "from", "to", "partition"])]
 pub struct SkipMatchingArguments {
     /// List the matching keys without skipping them.
     #[arg(long)]
@@ -74,10 +74,10 @@ pub struct SkipMatchingArguments {
     error_contains: Option<String>,
     /// Only keys that are blocked from this time on: an age such as 1h, or a time such as 2026-01-31T12:00:00Z.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    since: Option<u64>,
+    from: Option<u64>,
     /// Only keys that were blocked before this time.
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
-    until: Option<u64>,
+    to: Option<u64>,
     /// Only this partition.
     #[arg(short, long)]
     partition: Option<u32>,
@@ -280,8 +280,8 @@ pub fn skip_matching(arguments: &SkipMatchingArguments, output: &Output) -> Resu
         key_prefix: arguments.key_prefix.clone(),
         error_class: arguments.error_class,
         error_contains: arguments.error_contains.clone(),
-        from_ms: arguments.since,
-        to_ms: arguments.until,
+        from_ms: arguments.from,
+        to_ms: arguments.to,
         dry_run: arguments.dry_run,
         page_token: None,
     };

@@ -70,7 +70,7 @@ fn fail_two_keys(fixture: &Fixture) {
     assert_prints(fixture, "dlq show g -t t -k a", 0, r"2000\nbroken");
     assert_prints(
         fixture,
-        "dlq show g -t t --until 1h",
+        "dlq show g -t t --to 1h",
         1,
         "no dead letter matches",
     );
@@ -102,7 +102,7 @@ fn resume_both_keys(fixture: &Fixture) {
     );
     assert_prints(
         fixture,
-        "dlq redrive g -t t -k b --shadow-group trial --wait",
+        "dlq redrive g -t t -k b --shadow-group trial",
         0,
         "completed",
     );
@@ -117,7 +117,7 @@ fn resume_both_keys(fixture: &Fixture) {
     assert_eq!(real["partitions"][0]["share"]["shadow"], false, "{real}");
     assert_eq!(consume("-g g -e"), "");
     assert_eq!(
-        run_json(fixture, "dlq redrive g -t t -k a --wait")[0]["progress"]["redriven"],
+        run_json(fixture, "dlq redrive g -t t -k a")[0]["progress"]["redriven"],
         1
     );
     assert_eq!(consume("-g g -n 2"), "a:1\na:0\n");
@@ -163,7 +163,7 @@ fn redrive_is_paused_resumed_and_canceled() {
     wait::until("all pages are listed", || {
         run_json(fixture, "dlq list g -t t").len() == 300
     });
-    let id = &run_json(fixture, "dlq redrive g -t t --rate 1")[0]["id"];
+    let id = &run_json(fixture, "dlq redrive g -t t --rate 1 --no-wait")[0]["id"];
     for (action, state) in [
         ("pause", "paused"),
         ("resume", "running"),
@@ -174,7 +174,7 @@ fn redrive_is_paused_resumed_and_canceled() {
     }
     assert_prints(
         fixture,
-        &format!("dlq status g {id} --wait"),
+        &format!("dlq status g {id} --follow"),
         1,
         "was canceled",
     );
@@ -320,12 +320,7 @@ fn pending_dead_letters_are_reported_and_a_former_topic_is_read() {
         0,
         "former",
     );
-    assert_prints(
-        fixture,
-        &format!("dlq redrive g -t t {former} --wait"),
-        0,
-        notice,
-    );
+    assert_prints(fixture, &format!("dlq redrive g -t t {former}"), 0, notice);
     assert_eq!(payloads(&fixture.lease("g", "t", 1)), ["former"]);
 }
 
@@ -343,7 +338,7 @@ fn waiting_for_a_redrive_without_workers_explains_the_stall() {
     });
     // Only the notice starts the worker that lets the redrive complete.
     let script = r#"
-        corelog dlq redrive g -t t --rate 10000 --wait 2>&1 | while read -r line; do
+        corelog dlq redrive g -t t --rate 10000 2>&1 | while read -r line; do
             echo "$line"
             if [[ $line == *"is not advancing"* ]]; then
                 corelog consume t -g g --share -n 200 </dev/null >/dev/null
@@ -381,7 +376,7 @@ fn search_finds_stored_and_new_messages_under_the_ids_that_consumers_show() {
     fixture.publish_json("t", json!([message]));
     assert_prints(
         &fixture,
-        "search t -k a --since 1h",
+        "search t -k a --from 1h",
         0,
         "Z\ta\tred\nfound 1 after reading",
     );

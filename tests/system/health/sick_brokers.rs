@@ -23,7 +23,7 @@ fn start(specs: [BrokerSpec; 3]) -> (TestCluster, Load) {
     wait_until_healthy(&zones);
     let (code, _) = cli(
         &[&zones.brokers[0]],
-        "cluster config set demotion_recovery_ms=1000",
+        "cluster config set demotion_recovery_ms=1s",
     );
     assert_eq!(code, 0);
     let load = Load::start(&zones.addresses(), TOPIC, PARTITIONS);

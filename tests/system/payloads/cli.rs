@@ -93,7 +93,7 @@ fn file_of_100_mb_survives_zone_loss_retry_dead_letter_source_expiry_and_redrive
             .contains("100000000 bytes in the object store")
     );
     assert!(run_in_little_memory(&fixture, "dlq show g -t videos --payload-file", "-") == body);
-    run(&fixture, "corelog dlq redrive g -t videos --wait");
+    run(&fixture, "corelog dlq redrive g -t videos");
     assert!(run_in_little_memory(&fixture, &format!("{worker} -n 1 -f"), "%v") == body);
     assert!(first_value(&fixture, "videos.g.dlq") == body);
 }

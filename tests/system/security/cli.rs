@@ -238,6 +238,7 @@ fn commands_manage_tenants_users_acls_and_quotas() {
         json!({ "burst_ms": 2000, "groups": 1100 })
     );
     let flags = Quota::ALL.map(|quota| format!(" --{} 1000", quota.name().replace('_', "-")));
+    let flags = flags.map(|flag| flag.replace("-ms 1000", "-ms 1s"));
     let set = shell.json(&format!("corelog quota set shop{}", flags.concat()));
     assert_eq!(set[0]["quotas"].as_object().unwrap().len(), flags.len());
     assert_eq!(
@@ -296,7 +297,7 @@ fn profile_serves_every_command_and_errors_name_the_remedy() {
         .start();
     let shell = Shell::new(Some(&secured.profile(OPERATOR)));
     shell.run(
-        "corelog bench round-trip -t t --rate 20 --seconds 1 --warm-up-seconds 0
+        "corelog bench round-trip -t t --rate 20 --duration 1s --warm-up 0
          corelog bench consume -t t
          corelog topic alter t -p 2 --auth-mechanism plain
          corelog topic describe t --auth-mechanism SCRAM-SHA-512 | grep 'MATCH OFFSET'
@@ -478,7 +479,7 @@ fn interrupted_calibration_of_a_secured_cluster_removes_only_its_own_topics() {
     );
     shell.run("corelog topic create kept");
     let calibration = Command::new(binary().unwrap())
-        .args("tune calibrate --cluster --run-seconds 60 --profile admin.toml --json".split(' '))
+        .args("tune calibrate --cluster --run-duration 60s --profile admin.toml --json".split(' '))
         .current_dir(shell.0.path())
         .stdout(Stdio::piped())
         .spawn()
@@ -486,7 +487,7 @@ fn interrupted_calibration_of_a_secured_cluster_removes_only_its_own_topics() {
     wait::until(
         "the broker has measured the calibration's publishes",
         || {
-            let latency = shell.json("corelog cluster latency --seconds 0");
+            let latency = shell.json("corelog cluster latency --duration 0");
             latency[0]["brokers"][0]["requests"].as_u64() > Some(0)
         },
     );

@@ -240,7 +240,7 @@ fn contention_preserves_data_and_order_across_cores() {
         }
         assert!(secured.counter("corelog_disk_reads_total") >= 8);
         // A reordered batch of an idempotent producer would be rejected.
-        let load = "bench publish --json --topic orders --idempotent --producers 4 --in-flight 16 --batch-bytes 20000 --warm-up-seconds 0 --seconds 2";
+        let load = "bench publish --json --topic orders --idempotent --producers 4 --in-flight 16 --batch-bytes 20000 --warm-up 0 --duration 2s";
         let runs = TENANTS.map(|user| {
             secured
                 .cli(user, load)
@@ -280,6 +280,9 @@ fn cpu_time_follows_weights_and_not_connections() {
         thread::spawn(move || while writer.write_all(&frames).is_ok() {});
         thread::spawn(move || io::copy(&mut reader, &mut io::sink()));
     }
+    wait::until("tasks wait for their share", || {
+        by_tenant(&secured, "corelog_scheduler_waiting_tasks") != [0, 0]
+    });
     let cpu_us = || by_tenant(&secured, "corelog_scheduler_cpu_microseconds_total");
     for weight in [1, 3] {
         secured.change("PATCH", "/v1/tenants/quiet", &json!({ "weight": weight }));

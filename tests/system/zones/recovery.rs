@@ -238,7 +238,11 @@ fn replacements_with_new_ids_may_start_before_the_recovery() {
     zones.start_stopped().unwrap();
     zones.wait_converged(TOPIC).unwrap();
     Load::start(&zones.addresses(), TOPIC, PARTITIONS).check();
-    for command in ["decommission 2", "decommission 3", "wait"] {
+    for command in [
+        "decommission 2 --no-wait",
+        "decommission 3 --no-wait",
+        "wait",
+    ] {
         let address = zones.brokers[0].http_address();
         corelog(&format!("cluster {command} --http {address}"), None).unwrap();
     }

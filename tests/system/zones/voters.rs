@@ -45,7 +45,7 @@ fn all_voters_can_be_switched_off_as_soon_as_they_are_decommissioned() {
     let load = Load::start(&cluster.addresses(), TOPIC, 2);
     load.wait_for_progress();
     for id in &old {
-        run(&cluster, &format!("decommission {id} --wait"));
+        run(&cluster, &format!("decommission {id}"));
     }
     for id in &old {
         cluster.brokers[id - 1].kill9().unwrap();
@@ -88,7 +88,7 @@ fn decommission_waits_for_a_successor_to_its_vote() {
         wait::for_state(|| run(cluster, "status"), |status| status.contains(text));
     };
     expect(&cluster, "controller voters: 1, 3, 4\n");
-    run(&cluster, "decommission 3");
+    run(&cluster, "decommission 3 --no-wait");
     expect(
         &cluster,
         "broker 3 is waiting for another running broker to take over its controller vote",

@@ -123,22 +123,22 @@ mod tests {
     fn documented_commands_parse() {
         for line in [
             "corelog bench publish --bootstrap h:1 --topic t --partitions 4 --producers 2 \
-             --record-bytes 100 --batch-bytes 1000 --in-flight 4 --linger-ms 1 --keys 10 --rate max \
-             --seconds 1 --broker-pid 1 --json",
+             --record-bytes 100 --batch-bytes 1000 --in-flight 4 --linger 1ms --keys 10 --rate max \
+             --duration 1s --broker-pid 1 --json",
             "corelog bench publish --topic t --rate 1000",
-            "corelog bench consume --topic t --seconds 1",
-            "corelog bench round-trip --topic t --rate 1000 --seconds 1",
-            "corelog tune disk --data-dir d --seconds 12 --json",
-            "corelog tune net --seconds 30 --connections 16 --json",
+            "corelog bench consume --topic t --duration 1s",
+            "corelog bench round-trip --topic t --rate 1000 --duration 1s",
+            "corelog tune disk --data-dir d --duration 12s --json",
+            "corelog tune net --duration 30s --connections 16 --json",
             "corelog tune net --listen 0.0.0.0:9100",
             "corelog tune net --connect h:9100",
-            "corelog tune core --data-dir d --seconds 27 --json",
+            "corelog tune core --data-dir d --duration 27s --json",
             "corelog tune plan --partition-mb-per-s 40 --partition-records-per-s 40000 --json",
             "corelog tune plan --calibration f.toml --steady-records-per-s 200k --retention 7d",
             "corelog tune report f.toml --compare g.toml --html page.html",
-            "corelog bench publish -t t -p 2 --record-bytes 1KiB --seconds 1m --linger-ms 1s",
+            "corelog bench publish -t t -p 2 --record-bytes 1KiB --duration 1m --linger 1s",
             "corelog bench consume -t t --fetch-bytes 1MiB",
-            "corelog tune calibrate --restart --minutes 1h --target-p99-ms 1s",
+            "corelog tune calibrate --restart --max-duration 1h --target-p99 1s",
         ] {
             let parsed = CommandLine::try_parse_from(line.split_whitespace());
             assert!(parsed.is_ok(), "{line}: {}", parsed.unwrap_err());
@@ -148,12 +148,12 @@ mod tests {
     #[test]
     fn conflicting_or_invalid_arguments_are_usage_errors() {
         for line in [
-            "corelog tune disk --seconds 2h",
+            "corelog tune disk --duration 2h",
             "corelog bench publish --topic t --rate fast",
             "corelog bench publish --topic t --record-bytes 99999999999",
             "corelog bench round-trip --topic t --batch-bytes 99999999999",
             "corelog bench publish --topic t --keys 99999999999",
-            "corelog bench publish --topic t --seconds 18446744073709551615",
+            "corelog bench publish --topic t --duration 18446744073709551615s",
             "corelog bench run steady --set busy_poll_us",
             "corelog tune net --listen h:1 --connect h:1",
             "corelog tune net --connections 100000",

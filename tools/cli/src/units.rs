@@ -11,8 +11,7 @@ use jiff::tz::Offset;
 use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
 use serde::de::DeserializeOwned;
 
-/// The unit of an integer flag or setting. A plain number is in this unit, and a value such as `7d`
-/// or `1GiB` is converted to it.
+/// The unit of an integer flag or setting, to which a value such as `7d` or `1GiB` is converted.
 #[derive(Clone, Copy, Debug)]
 pub enum BaseUnit {
     /// One byte.
@@ -21,13 +20,13 @@ pub enum BaseUnit {
     Time(Duration),
 }
 
-/// Plain numbers are bytes.
+/// Whole bytes.
 pub const BYTES: BaseUnit = BaseUnit::Bytes;
-/// Plain numbers are milliseconds.
+/// Whole milliseconds.
 pub const MILLISECONDS: BaseUnit = BaseUnit::Time(Duration::from_millis(1));
-/// Plain numbers are seconds.
+/// Whole seconds.
 pub const SECONDS: BaseUnit = BaseUnit::Time(Duration::from_secs(1));
-/// Plain numbers are minutes.
+/// Whole minutes.
 pub const MINUTES: BaseUnit = BaseUnit::Time(Duration::from_secs(60));
 
 impl BaseUnit {
@@ -62,19 +61,36 @@ impl BaseUnit {
         }
     }
 
-    /// A flag parser that accepts the values in `range`.
+    /// Rejects a duration without a unit, except 0: whoever types `7` for a retention seldom means milliseconds.
+    fn require_suffix(self, text: &str) -> Result<(), String> {
+        match (self, text.parse::<u64>()) {
+            (Self::Time(_), Ok(number @ 1..)) => Err(format!(
+                "a duration needs a unit, such as {number}ms, {number}s, {number}min, {number}h or {number}d"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// A flag parser that accepts the values in `range`. A duration needs a unit.
     pub fn range<T>(self, range: RangeInclusive<T>) -> impl Fn(&str) -> Result<T, String> + Clone
     where
         T: TryFrom<u64> + PartialOrd + Clone + std::fmt::Display,
     {
         move |text| {
+            self.require_suffix(text)?;
             let number = self.parse(text)?;
             let value = T::try_from(number)
                 .ok()
                 .filter(|value| range.contains(value));
+            let suffix = match self {
+                Self::Bytes => "",
+                Self::Time(unit) if unit.as_secs() == 60 => "min",
+                Self::Time(unit) if unit.as_secs() == 1 => "s",
+                Self::Time(_) => "ms",
+            };
             value.ok_or_else(|| {
                 format!(
-                    "{number} is out of range; expected {} to {}",
+                    "{number}{suffix} is out of range; expected {}{suffix} to {}{suffix}",
                     range.start(),
                     range.end()
                 )
@@ -84,7 +100,7 @@ impl BaseUnit {
 }
 
 /// Converts the value of a size or duration setting to a plain number. Other settings, and values
-/// such as `auto` and `-1`, are returned unchanged.
+/// such as `auto` and `-1`, are returned unchanged. So is a plain number, which is what a configuration file holds.
 pub fn normalize_setting(name: &str, value: &str) -> Result<String, String> {
     match BaseUnit::of_setting(name) {
         Some(unit) if value.starts_with(char::is_numeric) => match unit.parse(value) {
@@ -95,14 +111,19 @@ pub fn normalize_setting(name: &str, value: &str) -> Result<String, String> {
     }
 }
 
-/// Parses a broker or topic setting given as `NAME=VALUE`.
+/// Parses a broker or topic setting given as `NAME=VALUE`. A duration needs a unit.
 pub fn parse_setting(text: &str) -> Result<(String, String), String> {
     match text
         .split_once('=')
         .map(|(name, value)| (name.trim(), value.trim()))
     {
         None | Some(("", _)) => Err("expected NAME=VALUE".to_owned()),
-        Some((name, value)) => Ok((name.to_owned(), normalize_setting(name, value)?)),
+        Some((name, value)) => {
+            if let Some(unit) = BaseUnit::of_setting(name) {
+                unit.require_suffix(value)?;
+            }
+            Ok((name.to_owned(), normalize_setting(name, value)?))
+        }
     }
 }
 
@@ -160,9 +181,12 @@ pub fn format_duration_ms(duration_ms: u64) -> String {
     }
 }
 
-/// Parses a duration, or a number of seconds that may have a fraction.
+/// Like [`parse_duration`], in seconds. 0 needs no unit.
 pub fn parse_seconds(text: &str) -> Result<f64, String> {
-    parse_number(text).map_or_else(|| Ok(parse_duration(text)?.as_secs_f64()), Ok)
+    match text {
+        "0" => Ok(0.0),
+        _ => Ok(parse_duration(text)?.as_secs_f64()),
+    }
 }
 
 /// Parses a size, or a number of bytes such as `1e9`.
@@ -244,6 +268,21 @@ mod tests {
                 "{name}={value}"
             );
         }
+    }
+
+    #[test]
+    fn duration_needs_a_unit() {
+        for text in ["retention.ms=7", "retention.ms= +7", "busy_poll_us=7"] {
+            let error = parse_setting(text).unwrap_err();
+            assert!(error.contains("needs a unit, such as 7ms"), "{text}");
+        }
+        for text in ["retention.ms=0", "retention.ms=-1", "retention.bytes=7"] {
+            assert!(parse_setting(text).is_ok(), "{text}");
+        }
+        let flag = SECONDS.range::<u64>(0..=60);
+        assert_eq!([flag("0"), flag("1min")], [Ok(0), Ok(60)]);
+        assert!(flag("7").is_err() && parse_seconds("7").is_err());
+        assert!(flag("1h").unwrap_err().ends_with("expected 0s to 60s"));
     }
 
     #[test]

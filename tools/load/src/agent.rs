@@ -120,7 +120,7 @@ impl Agent {
         let message = match timeout(limit, self.serve_run(&mut channel, peer)).await {
             Ok(Ok(())) => return (self.log)(&format!("finished the run of {peer}")),
             Ok(Err(error)) => error.to_string(),
-            Err(_) => format!("the run took more than {limit:?}; raise the agent's --max-seconds"),
+            Err(_) => format!("the run took more than {limit:?}; raise the agent's --max-duration"),
         };
         (self.log)(&format!("stopped the run of {peer}: {message}"));
         let _ = channel.send(&Err::<(), _>(message)).await;
@@ -165,7 +165,7 @@ impl Agent {
         let seconds_max = self.options.duration_max.as_secs_f64();
         if seconds > seconds_max {
             return Err(io::Error::other(format!(
-                "the run takes up to {seconds:.0} s and the limit is {seconds_max} s; raise the agent's --max-seconds"
+                "the run takes up to {seconds:.0} s and the limit is {seconds_max} s; raise the agent's --max-duration"
             )));
         }
         Workers::spawn(&load, &job.share, &self.options.target).map_err(io::Error::other)

@@ -21,8 +21,8 @@ pub struct AcceptanceArguments {
     /// Multiply the durations by this factor instead.
     #[arg(long, value_name = "FACTOR")]
     time_scale: Option<f64>,
-    /// The highest p99 acknowledgment latency that passes, in milliseconds.
-    #[arg(long, default_value_t = 50, value_parser = MILLISECONDS.range::<u64>(1..=3_600_000))]
+    /// The highest p99 acknowledgment latency that passes.
+    #[arg(long = "target-p99", value_name = "DURATION", default_value = "50ms", value_parser = MILLISECONDS.range::<u64>(1..=3_600_000))]
     target_ms: u64,
     /// Run even if the records may not fit on the brokers' drives.
     #[arg(long)]

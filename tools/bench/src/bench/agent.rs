@@ -25,8 +25,8 @@ pub struct AgentArguments {
     /// File with a random secret of at least 16 bytes, which coordinators must have.
     #[arg(long, value_name = "FILE")]
     secret_file: Option<PathBuf>,
-    /// Reject runs that are longer than this, in seconds.
-    #[arg(long, default_value_t = 7_200, value_parser = SECONDS.range::<u64>(1..=604_800))]
+    /// Reject runs that are longer than this.
+    #[arg(long = "max-duration", value_name = "DURATION", default_value = "2h", value_parser = SECONDS.range::<u64>(1..=604_800))]
     max_seconds: u64,
     #[command(flatten)]
     bootstrap: Bootstrap,

@@ -42,9 +42,9 @@ pub struct PublishArguments {
     /// Maximum in-flight requests per producer.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u16).range(1..))]
     in_flight: u16,
-    /// How long a partial batch waits for more records, in milliseconds. Applies only with a fixed
+    /// How long a partial batch waits for more records. Applies only with a fixed
     /// rate.
-    #[arg(long, default_value_t = 0, value_parser = MILLISECONDS.range(0..=SECONDS_MAX * 1_000))]
+    #[arg(long = "linger", value_name = "DURATION", default_value = "0", value_parser = MILLISECONDS.range(0..=SECONDS_MAX * 1_000))]
     linger_ms: u64,
     /// Number of distinct record keys, or 0 for no keys.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u64).range(..=KEYS_MAX))]
@@ -52,11 +52,11 @@ pub struct PublishArguments {
     /// Total records per second across all producers, or max.
     #[arg(long, default_value = "max", value_parser = parse_rate)]
     rate: Rate,
-    /// How long to measure, in seconds.
-    #[arg(long, default_value_t = 10, value_parser = SECONDS.range(1..=SECONDS_MAX))]
+    /// How long to measure.
+    #[arg(long = "duration", value_name = "DURATION", default_value = "10s", value_parser = SECONDS.range(1..=SECONDS_MAX))]
     seconds: u64,
-    /// How long to publish before measuring, in seconds.
-    #[arg(long, default_value_t = 2, value_parser = SECONDS.range(0..=SECONDS_MAX))]
+    /// How long to publish before measuring.
+    #[arg(long = "warm-up", value_name = "DURATION", default_value = "2s", value_parser = SECONDS.range(0..=SECONDS_MAX))]
     warm_up_seconds: u64,
     /// Publish as idempotent producers.
     #[arg(long)]
@@ -107,9 +107,9 @@ pub struct ConsumeArguments {
     /// Start at the latest offset instead of the earliest.
     #[arg(long)]
     tail: bool,
-    /// Maximum duration, in seconds. Without --tail, the benchmark also stops at the end of the
+    /// Maximum duration. Without --tail, the benchmark also stops at the end of the
     /// topic.
-    #[arg(long, default_value_t = 30, value_parser = SECONDS.range(1..=SECONDS_MAX))]
+    #[arg(long = "duration", value_name = "DURATION", default_value = "30s", value_parser = SECONDS.range(1..=SECONDS_MAX))]
     seconds: u64,
     /// Maximum bytes per partition in a fetch response.
     #[arg(long, default_value_t = 4 << 20, value_parser = BYTES.range(1..=i32::MAX))]

@@ -35,8 +35,8 @@ pub struct CalibrateArguments {
     /// Number of zones, each with one broker: 1, 3 or 5.
     #[arg(long, default_value_t = 1, value_parser = parse_zones, conflicts_with = "cluster")]
     zones: u16,
-    /// Target p99 acknowledgment latency, in milliseconds.
-    #[arg(long, default_value_t = 50, value_parser = MILLISECONDS.range::<u64>(1..=60_000))]
+    /// Target p99 acknowledgment latency.
+    #[arg(long = "target-p99", value_name = "DURATION", default_value = "50ms", value_parser = MILLISECONDS.range::<u64>(1..=60_000))]
     target_p99_ms: u64,
     /// Measure fewer workloads with fewer repetitions, in about five minutes. A later full run
     /// reuses the results.
@@ -45,8 +45,8 @@ pub struct CalibrateArguments {
     /// Measure only keyed workloads, with enough partitions and producers for every core. --cluster implies this.
     #[arg(long)]
     keyed: bool,
-    /// Stop after this many minutes and keep the partial results.
-    #[arg(long, value_name = "MINUTES", value_parser = MINUTES.range::<u64>(1..=10_000))]
+    /// Stop after this time, in whole minutes, and keep the partial results.
+    #[arg(long = "max-duration", value_name = "DURATION", value_parser = MINUTES.range::<u64>(1..=10_000))]
     minutes: Option<u64>,
     /// Measure throughput only, without tuning broker settings.
     #[arg(long)]

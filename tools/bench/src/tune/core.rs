@@ -17,8 +17,8 @@ pub struct CoreArguments {
     /// Directory on the disk to append to. A temporary log of up to 256 MiB is created in it.
     #[arg(long, default_value = "corelog-data")]
     data_dir: PathBuf,
-    /// How long to measure, in seconds.
-    #[arg(long, default_value_t = 27, value_parser = SECONDS.range::<u64>(1..=3_600))]
+    /// How long to measure.
+    #[arg(long = "duration", value_name = "DURATION", default_value = "27s", value_parser = SECONDS.range::<u64>(1..=3_600))]
     seconds: u64,
 }
 

@@ -27,8 +27,8 @@ pub struct NetArguments {
     /// Concurrent connections in throughput measurements.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=CONNECTIONS_MAX as i64))]
     connections: u16,
-    /// How long to measure, in seconds.
-    #[arg(long, default_value_t = 15, value_parser = SECONDS.range::<u64>(1..=3_600))]
+    /// How long to measure.
+    #[arg(long = "duration", value_name = "DURATION", default_value = "15s", value_parser = SECONDS.range::<u64>(1..=3_600))]
     seconds: u64,
 }
 

@@ -15,7 +15,7 @@ use corelog_load::calibration::{ExistingCluster, Setup, Target};
 
 use crate::bench::GeneratorArguments;
 
-/// The default of `--run-seconds` for an existing cluster, whose many logs take longer to reach a steady state.
+/// The default of `--run-duration` for an existing cluster, whose many logs take longer to reach a steady state.
 const CLUSTER_RUN_S: u64 = 10;
 
 /// The tenant of all operators.
@@ -35,8 +35,8 @@ pub struct SetupArguments {
     /// and multiple brokers use one each.
     #[arg(long, default_value_t = 0)]
     cores: usize,
-    /// How long each rate is measured after its warm-up. Defaults to 1, or to 10 with --cluster.
-    #[arg(long, value_name = "SECONDS", value_parser = SECONDS.range::<u64>(1..=900))]
+    /// How long each rate is measured after its warm-up. Defaults to 1s, or to 10s with --cluster.
+    #[arg(long = "run-duration", value_name = "DURATION", value_parser = SECONDS.range::<u64>(1..=900))]
     run_seconds: Option<u64>,
     #[command(flatten)]
     generators: GeneratorArguments,
