@@ -314,10 +314,11 @@ impl Shard {
     fn run_step(self: &Rc<Self>, step: impl FnOnce(&mut CoreState, &mut Effects)) {
         let mut effects = self.spare_effects.borrow_mut().pop().unwrap_or_default();
         step(&mut self.context.state.borrow_mut(), &mut effects);
-        for duration_us in self.context.state.borrow_mut().take_fetch_durations() {
+        self.perform(&mut effects);
+        for started_at in self.context.state.borrow_mut().take_fetch_starts() {
+            let duration_us = clock::monotonic().0.saturating_sub(started_at.0);
             self.latencies.borrow_mut().record_fetch(duration_us);
         }
-        self.perform(&mut effects);
         self.spare_effects.borrow_mut().push(effects);
         self.complete_barriers();
         self.arm_timer();

@@ -711,8 +711,7 @@ impl PendingFetch {
     }
 
     fn respond(self, watches: &mut Watches, partitions: &Partitions, cx: &mut CoreContext) {
-        let duration_us = cx.now.0.saturating_sub(self.started_at.0);
-        cx.counters.record_fetch(duration_us);
+        cx.counters.record_fetch(self.started_at);
         // A watcher may drop the batches and read them again.
         if self.fetch.watcher.is_none() {
             cx.counters.bytes_out += self.response_bytes() as u64;

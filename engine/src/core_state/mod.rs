@@ -543,9 +543,10 @@ impl CoreState {
         &self.resources.counters
     }
 
-    /// For each fetch since the last call, the microseconds from its start, or its last wakeup, to its response.
-    pub fn take_fetch_durations(&mut self) -> impl Iterator<Item = u64> {
-        self.resources.counters.fetch_durations_us.drain(..)
+    /// For each fetch that has ended since the last call, the time of its start or its last wakeup. The caller measures
+    /// the duration, because no time passes within a step.
+    pub fn take_fetch_starts(&mut self) -> impl Iterator<Item = Monotonic> {
+        self.resources.counters.fetch_starts.drain(..)
     }
 
     /// The replicas on this core in partition order, for metrics and describe requests.

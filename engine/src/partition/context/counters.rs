@@ -4,9 +4,10 @@ use alloc::vec::Vec;
 
 use crate::partitioner::PartitionerConflict;
 use crate::rejection::Rejection;
+use crate::time::Monotonic;
 
-/// The most durations of fetches that wait to be taken. Further ones are not measured.
-const FETCH_DURATIONS_MAX: usize = 16_384;
+/// The most start times of fetches that wait to be taken. Further ones are not measured.
+const FETCH_STARTS_MAX: usize = 16_384;
 
 /// The counters of one core since it started.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,8 +88,8 @@ pub struct Counters {
     pub store: crate::store::StoreCounters,
     /// The counters of transactions.
     pub transactions: TransactionCounters,
-    /// See [`CoreState::take_fetch_durations`](crate::core_state::CoreState::take_fetch_durations).
-    pub(crate) fetch_durations_us: Vec<u64>,
+    /// See [`CoreState::take_fetch_starts`](crate::core_state::CoreState::take_fetch_starts).
+    pub(crate) fetch_starts: Vec<Monotonic>,
     /// Rejected requests, indexed by [`Rejection::index`].
     pub rejections: [u64; Rejection::ALL.len()],
 }
@@ -134,17 +135,17 @@ impl Default for Counters {
             compaction: Default::default(),
             store: Default::default(),
             transactions: Default::default(),
-            fetch_durations_us: Vec::new(),
+            fetch_starts: Vec::new(),
             rejections: [0; Rejection::ALL.len()],
         }
     }
 }
 
 impl Counters {
-    pub(crate) fn record_fetch(&mut self, duration_us: u64) {
+    pub(crate) fn record_fetch(&mut self, started_at: Monotonic) {
         self.fetches += 1;
-        if self.fetch_durations_us.len() < FETCH_DURATIONS_MAX {
-            self.fetch_durations_us.push(duration_us);
+        if self.fetch_starts.len() < FETCH_STARTS_MAX {
+            self.fetch_starts.push(started_at);
         }
     }
 
