@@ -724,6 +724,12 @@ impl PendingFetch {
         let slots = self.fetch.partitions.iter().zip(self.slots);
         let parts = slots.map(|(requested, slot)| {
             let result = slot.expect("a fetch completed with a read in flight");
+            // A consumer has fallen behind retention. It retries after the other errors of a partition.
+            if let Err(error) = &result
+                && matches!(error.rejection, Rejection::OffsetOutOfRange(_))
+            {
+                cx.counters.record_rejection(error.rejection);
+            }
             let watched_from = watcher
                 .zip(result.as_ref().ok())
                 .and_then(|(watcher, fetched)| {
