@@ -83,11 +83,17 @@ impl Addressing {
     /// Returns the nodes of all unfenced brokers.
     pub fn nodes(self, placement: Placement<'_>) -> Vec<Node> {
         let live = placement.brokers().filter(|(_, broker)| !broker.fenced);
-        let nodes = live.flat_map(|(id, broker)| {
-            let count = self.core_nodes(broker).map_or(1, |(_, count)| count);
-            (0..count).filter_map(move |index| self.node(placement, id, CoreIndex(index)))
-        });
+        let nodes = live.flat_map(|(id, _)| self.nodes_of(placement, id));
         nodes.collect()
+    }
+
+    /// Returns the nodes of one broker, even if it is fenced.
+    pub fn nodes_of(self, placement: Placement<'_>, id: BrokerId) -> impl Iterator<Item = Node> {
+        let core_nodes = placement
+            .broker(id)
+            .and_then(|broker| self.core_nodes(broker));
+        let count = core_nodes.map_or(1, |(_, count)| count);
+        (0..count).filter_map(move |index| self.node(placement, id, CoreIndex(index)))
     }
 
     /// Returns the broker id for a node id sent by a client.

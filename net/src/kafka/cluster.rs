@@ -1,4 +1,4 @@
-//! Cluster discovery: Metadata, DescribeCluster and FindCoordinator.
+//! Cluster discovery: ApiVersions, Metadata, DescribeCluster and FindCoordinator.
 
 use corelog_engine::catalog::{Catalog, Placement};
 use corelog_engine::health::ClusterView;
@@ -7,12 +7,44 @@ use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::metadata::{Partition, Replica, Topic};
 use corelog_engine::rejection::Rejection;
 use corelog_wire::{
-    Coordinator, DescribeClusterBroker, DescribeClusterResponse, ErrorCode,
-    FindCoordinatorResponse, MetadataResponseBroker, MetadataResponsePartition,
-    MetadataResponseTopic, Uuid, WireString,
+    ApiVersionsResponse, Coordinator, DescribeClusterBroker, DescribeClusterResponse, ErrorCode,
+    FinalizedFeatureKey, FindCoordinatorResponse, MetadataResponseBroker,
+    MetadataResponsePartition, MetadataResponseTopic, SupportedFeatureKey,
+    TRANSACTION_VERSION_FEATURE, Uuid, WireString,
 };
 
 use super::{Addressing, Node, error_code};
+
+/// The features of Kafka whose behavior corelog has, with their levels (KIP-584).
+const FEATURES: [(&str, i16); 4] = [
+    // The consumer protocol (KIP-848).
+    ("group.version", 1),
+    // 4.2-IV0. Tools derive Kafka's version from it, and disable functions at a level that they do not know.
+    // The next level stands for streams groups, which corelog lacks.
+    ("metadata.version", 28),
+    // Share groups (KIP-932) with dead letters (KIP-1191).
+    ("share.version", 2),
+    // One producer epoch per transaction (KIP-890).
+    (TRANSACTION_VERSION_FEATURE, 2),
+];
+
+/// Adds the supported and the finalized features to an ApiVersions response.
+pub fn advertise_features(response: &mut ApiVersionsResponse) {
+    for (name, level) in FEATURES {
+        response.supported_features.push(SupportedFeatureKey {
+            name: WireString::from_static(name),
+            min_version: level,
+            max_version: level,
+        });
+        response.finalized_features.push(FinalizedFeatureKey {
+            name: WireString::from_static(name),
+            max_version_level: level,
+            min_version_level: level,
+        });
+    }
+    // The finalized features never change.
+    response.finalized_features_epoch = 1;
+}
 
 /// Builds the broker list of a Metadata response.
 pub fn metadata_brokers(
@@ -139,29 +171,32 @@ pub fn metadata_topic_error(
     }
 }
 
-/// Builds a DescribeCluster response with the nodes and the controller.
+/// Builds a DescribeCluster response with the controller and the nodes, on request also the fenced ones (KIP-1073).
 pub fn describe_cluster(
     placement: Placement<'_>,
     addressing: Addressing,
     cluster: &str,
     controller: BrokerId,
     authorized_operations: Option<i32>,
+    includes_fenced: bool,
 ) -> DescribeClusterResponse {
-    let broker = |node: Node| DescribeClusterBroker {
-        broker_id: node.id,
-        host: node.host,
-        port: node.port,
-        rack: Some(node.rack),
-        is_fenced: false,
-    };
+    let listed = placement
+        .brokers()
+        .filter(|(_, broker)| includes_fenced || !broker.fenced);
+    let brokers = listed.flat_map(|(id, broker)| {
+        let nodes = addressing.nodes_of(placement, id);
+        nodes.map(move |node| DescribeClusterBroker {
+            broker_id: node.id,
+            host: node.host,
+            port: node.port,
+            rack: Some(node.rack),
+            is_fenced: broker.fenced,
+        })
+    });
     let mut response = DescribeClusterResponse {
         cluster_id: WireString::from(cluster),
         controller_id: addressing.node_id(placement, controller, CoreIndex::ZERO),
-        brokers: addressing
-            .nodes(placement)
-            .into_iter()
-            .map(broker)
-            .collect(),
+        brokers: brokers.collect(),
         ..DescribeClusterResponse::default()
     };
     if let Some(operations) = authorized_operations {

@@ -8,37 +8,16 @@ use corelog_engine::metadata::Isolation;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::transaction::{Outcome, Protocol, TransactionDescription, TransactionState};
 use corelog_wire::{
-    ApiKey, ApiVersionsResponse, DescribedTransaction, DescribedTransactionTopic, ErrorCode,
-    FinalizedFeatureKey, ListedTransaction, OffsetCommitRequest, OffsetCommitRequestPartition,
-    OffsetCommitRequestTopic, OffsetCommitResponse, SupportedFeatureKey,
-    TRANSACTION_VERSION_FEATURE, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
-    TxnPartitionResult, TxnTopicResult, WireString,
+    ApiKey, DescribedTransaction, DescribedTransactionTopic, ErrorCode, ListedTransaction,
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+    OffsetCommitResponse, TxnOffsetCommitRequest, TxnOffsetCommitResponse, TxnPartitionResult,
+    TxnTopicResult, WireString,
 };
 
 use super::error_code;
 
-/// The level of [`TRANSACTION_VERSION_FEATURE`] that enables [`Protocol::V2`].
-const TRANSACTION_VERSION: i16 = 2;
-
 /// The states that Kafka accepts in a filter, but that corelog never reports.
 pub const UNUSED_STATE_NAMES: [&str; 2] = ["Dead", "PrepareEpochFence"];
-
-/// Adds the features that tell clients to use the protocol of KIP-890.
-pub fn advertise(response: &mut ApiVersionsResponse) {
-    let name = WireString::from_static(TRANSACTION_VERSION_FEATURE);
-    response.supported_features.push(SupportedFeatureKey {
-        name: name.clone(),
-        min_version: TRANSACTION_VERSION,
-        max_version: TRANSACTION_VERSION,
-    });
-    response.finalized_features.push(FinalizedFeatureKey {
-        name,
-        max_version_level: TRANSACTION_VERSION,
-        min_version_level: TRANSACTION_VERSION,
-    });
-    // The finalized features never change.
-    response.finalized_features_epoch = 1;
-}
 
 /// The protocol that a request version implies.
 pub const fn protocol(api: ApiKey, version: i16) -> Protocol {

@@ -3,7 +3,9 @@
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_fixture::Broker;
 use corelog_harness::kafka::Connection;
+use corelog_harness::wait;
 use corelog_steps::kafka::TOPIC;
+use corelog_steps::message;
 use corelog_wire::{
     ApiVersionsRequest, DescribeLogDirsRequest, DescribeProducersRequest,
     DescribeProducersRequestTopic, DescribeTopicPartitionsRequest, ErrorCode, MetadataRequest,
@@ -103,6 +105,67 @@ fn describe_producers_lists_active_producers() {
     assert_eq!(producer.current_txn_start_offset, -1);
     let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
     assert_eq!(partitions[1].error_code, unknown);
+}
+
+#[test]
+fn every_replica_describes_the_producers() {
+    let fixture = crate::delivery::Fixture::zones();
+    let cluster = &fixture.cluster;
+    fixture.create_topic(TOPIC, 1, serde_json::json!({}));
+    cluster.move_leader(TOPIC, 0, 0);
+    let mut leader = cluster.brokers[0].kafka().unwrap();
+    let producer = wait::for_value("the producer has an id", || leader.init_producer().ok());
+    wait::until("the batch is stored", || {
+        let batch = corelog_harness::zones::records::batch(producer, 0);
+        leader
+            .produce(TOPIC, 0, batch)
+            .unwrap()
+            .error_code
+            .is_none()
+    });
+    let topic = message!(DescribeProducersRequestTopic {
+        name: TOPIC,
+        partition_indexes: [0]
+    });
+    let request = message!(DescribeProducersRequest { topics: [topic] });
+    for broker in &cluster.brokers {
+        let mut kafka = broker.kafka().unwrap();
+        wait::until("the replica lists the producer", || {
+            let response = kafka.request(&request, 0).unwrap();
+            let active = &response.topics[0].partitions[0].active_producers;
+            active
+                .iter()
+                .map(|active| active.producer_id)
+                .eq([producer.0])
+        });
+    }
+}
+
+#[test]
+fn features_name_the_kafka_version_and_the_group_protocols() {
+    let request = message!(ApiVersionsRequest {
+        client_software_name: "a",
+        client_software_version: "1"
+    });
+    let response = Fixture::start().kafka.request(&request, 3).unwrap();
+    let finalized = response.finalized_features.iter();
+    let finalized =
+        Vec::from_iter(finalized.map(|feature| (feature.name.as_str(), feature.max_version_level)));
+    assert_eq!(
+        finalized,
+        [
+            ("group.version", 1),
+            ("metadata.version", 28),
+            ("share.version", 2),
+            ("transaction.version", 2)
+        ]
+    );
+    let supported = response.supported_features.iter();
+    assert!(
+        supported
+            .map(|feature| (feature.name.as_str(), feature.max_version))
+            .eq(finalized)
+    );
 }
 
 /// Requests metadata for one topic and returns the topic's error code.

@@ -1,10 +1,11 @@
 //! Tests for mapping brokers to Kafka nodes.
 
 use corelog_engine::health::ClusterView;
-use corelog_engine::ids::{BrokerId, CoreIndex};
+use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
+use corelog_engine::metadata::MetadataRecord;
 
 use super::Cluster;
-use crate::kafka::cluster::{find_coordinator, metadata_brokers, metadata_topic};
+use crate::kafka::cluster::{describe_cluster, find_coordinator, metadata_brokers, metadata_topic};
 use crate::kafka::{Addressing, EXTERNAL_LISTENER, NODE_LISTENERS};
 
 #[test]
@@ -29,6 +30,33 @@ fn cores_are_nodes_only_on_brokers_with_per_core_listeners() {
         assert_eq!(Addressing::Brokers.node_id(placement, BrokerId(4), core), 4);
     }
     assert_eq!(Addressing::Cores.broker(1_004), 4);
+}
+
+#[test]
+fn fenced_broker_is_described_only_on_request() {
+    let mut cluster = Cluster::new();
+    cluster.add_broker(4, "b");
+    cluster.apply(vec![MetadataRecord::BrokerFenced {
+        broker: BrokerId(4),
+        incarnation: IncarnationId([7; 16]),
+        fenced: true,
+    }]);
+    let placement = cluster.catalog().placement();
+    let described = |includes_fenced| {
+        let addressing = Addressing::Brokers;
+        let response = describe_cluster(
+            placement,
+            addressing,
+            "c",
+            BrokerId(3),
+            None,
+            includes_fenced,
+        );
+        let brokers = response.brokers.iter();
+        Vec::from_iter(brokers.map(|broker| (broker.broker_id, broker.is_fenced)))
+    };
+    assert_eq!(described(false), [(3, false)]);
+    assert_eq!(described(true), [(3, false), (4, true)]);
 }
 
 #[test]

@@ -17,7 +17,7 @@ use corelog_engine::tenant::{GroupAccess, TopicAccess, TransactionAccess};
 use corelog_engine::transaction::ID_BYTES_MAX;
 use corelog_net::kafka::cluster::{self, CoordinatorKind};
 use corelog_net::kafka::describe_partitions::Page;
-use corelog_net::kafka::{TopicKey, node_id, transactions, unique_by};
+use corelog_net::kafka::{TopicKey, node_id, unique_by};
 use corelog_runtime::tenants::{collect_yielding, consume_budget, consume_entries};
 use corelog_wire::{
     ApiVersionsRequest, ApiVersionsResponse, Coordinator, DescribeClusterRequest,
@@ -41,7 +41,7 @@ const PARTITION_BYTES: usize = 256;
 /// ApiVersions: returns the supported versions and the cluster's features.
 pub(crate) fn api_versions(request: &ApiVersionsRequest) -> ApiVersionsResponse {
     let mut response = ApiVersionsResponse::answering(request);
-    transactions::advertise(&mut response);
+    cluster::advertise_features(&mut response);
     response
 }
 
@@ -236,6 +236,7 @@ pub(crate) fn describe_cluster(
             &settings.cluster,
             controller,
             with_operations.then(|| call.service.cluster_operations()),
+            request.include_fenced_brokers,
         )
     });
     if request.endpoint_type != ENDPOINT_TYPE_BROKER {

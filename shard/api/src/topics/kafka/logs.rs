@@ -132,7 +132,7 @@ pub(crate) async fn alter_directories(
     response
 }
 
-/// ToLeader(KIP-664, DescribeProducers). Queries the partitions sequentially to bound memory use.
+/// DescribeProducers (KIP-664). Queries the partitions sequentially to bound memory use.
 pub(crate) async fn describe_producers(
     call: &Call,
     request: DescribeProducersRequest,
@@ -180,14 +180,16 @@ async fn active_producers(
     call: &Call,
     id: PartitionId,
 ) -> Result<Vec<ProducerDescription>, Rejection> {
+    if !call.service.serves(id) {
+        return Err(Rejection::NotLeader);
+    }
+    // A client may ask any replica. A follower answers with the state of its leader.
+    let service = call.service.with_routing(Routing::ClusterWithoutRetries);
     call.reserve_read().await;
+    let partitions = service.partitions();
     let (active, open) = zip(
-        call.service
-            .partitions()
-            .call(ToLeader(id, DescribeProducers)),
-        call.service
-            .partitions()
-            .call(ToLeader(id, DescribeOpenTransactions)),
+        partitions.call(ToLeader(id, DescribeProducers)),
+        partitions.call(ToLeader(id, DescribeOpenTransactions)),
     )
     .await;
     let open = BTreeMap::from_iter(
