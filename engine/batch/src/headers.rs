@@ -86,6 +86,18 @@ pub mod dead_letter {
     pub const FAILURE: &str = "corelog.dlq.failure";
     /// Present if the key, value and headers were omitted because no batch can hold them.
     pub const CONTENT_OMITTED: &str = "corelog.dlq.content-omitted";
+    /// KIP-1191: the same as [`TOPIC`].
+    pub const KAFKA_TOPIC: &str = "__dlq.errors.topic";
+    /// KIP-1191: the same as [`PARTITION`].
+    pub const KAFKA_PARTITION: &str = "__dlq.errors.partition";
+    /// KIP-1191: the same as [`OFFSET`].
+    pub const KAFKA_OFFSET: &str = "__dlq.errors.offset";
+    /// KIP-1191: the same as [`GROUP`].
+    pub const KAFKA_GROUP: &str = "__dlq.errors.group";
+    /// KIP-1191: the same as [`ATTEMPTS`].
+    pub const KAFKA_DELIVERY_COUNT: &str = "__dlq.errors.delivery.count";
+    /// KIP-1191: whether the message was rejected or has used up its deliveries.
+    pub const KAFKA_MESSAGE: &str = "__dlq.errors.message";
     /// Authenticates the key, the value and all preceding headers.
     pub const MAC: &str = "corelog.dlq.mac";
 }
@@ -97,15 +109,31 @@ pub fn is_delivery_header(name: &[u8]) -> bool {
         .any(|known| known.as_bytes() == name)
 }
 
-/// Whether `name` is one of the [`dead_letter`] headers.
-pub fn is_dead_letter_header(name: &[u8]) -> bool {
+/// Returns a function that tells whether a name is that of a [`dead_letter`] header. Call it with the names of
+/// one record, in order.
+///
+/// A name of KIP-1191 is one only between [`dead_letter::GROUP`] and [`dead_letter::MAC`]. Elsewhere it belongs
+/// to the application, as in a dead letter that was copied from Kafka.
+pub fn dead_letter_matcher() -> impl FnMut(&[u8]) -> bool + Clone {
+    let mut is_in_set = false;
+    move |name: &[u8]| {
+        if name == dead_letter::GROUP.as_bytes() {
+            is_in_set = true;
+        } else if name == dead_letter::MAC.as_bytes() {
+            is_in_set = false;
+        }
+        has_dead_letter_prefix(name) || (is_in_set && name.starts_with(b"__dlq.errors."))
+    }
+}
+
+fn has_dead_letter_prefix(name: &[u8]) -> bool {
     name.starts_with(b"corelog.dlq.")
 }
 
-/// Whether only a broker may set `name`: [`OBJECT`], a delivery header or a dead-letter header.
+/// Whether only a broker may set `name`: [`OBJECT`], a delivery header or a `corelog.dlq.` header.
 pub fn is_reserved(name: &[u8]) -> bool {
     name.starts_with(b"corelog.")
-        && (name == OBJECT.as_bytes() || is_dead_letter_header(name) || is_delivery_header(name))
+        && (name == OBJECT.as_bytes() || has_dead_letter_prefix(name) || is_delivery_header(name))
 }
 
 /// The headers without those that a share group or a dead letter added to a record that is now published again.
@@ -115,13 +143,15 @@ pub fn is_reserved(name: &[u8]) -> bool {
 pub fn without_forwarded<'a>(
     headers: impl Iterator<Item = HeaderRef<'a>> + Clone,
 ) -> impl Iterator<Item = HeaderRef<'a>> + Clone {
-    let is_history = |name: &[u8]| is_delivery_header(name) || is_dead_letter_header(name);
-    let has_history = headers.clone().any(|header| is_history(header.key));
+    let has_history = headers
+        .clone()
+        .any(|header| is_delivery_header(header.key) || has_dead_letter_prefix(header.key));
+    let mut is_dead_letter_header = dead_letter_matcher();
     headers.filter(move |header| {
         let is_added_id = has_history
             && header.key == MESSAGE_ID.as_bytes()
             && header.value.is_some_and(is_derived_message_id);
-        !is_added_id && !is_history(header.key)
+        !is_added_id && !is_delivery_header(header.key) && !is_dead_letter_header(header.key)
     })
 }
 
@@ -151,6 +181,7 @@ pub fn check<'a>(headers: impl IntoIterator<Item = HeaderRef<'a>>) -> Result<(),
     let mut is_present = [false; UNIQUE_COUNT];
     let mut application_headers = 0;
     let mut dead_letter_headers = 0;
+    let mut is_dead_letter_header = dead_letter_matcher();
     for header in headers {
         if let Some((index, name)) = find_unique(header.key) {
             if std::mem::replace(&mut is_present[index], true) {
@@ -278,6 +309,22 @@ mod tests {
             let headers = full.clone().chain([header(name, "")]);
             assert_eq!(check(headers), Err(RecordError::TooManyHeaders));
         }
+    }
+
+    #[test]
+    fn kafka_names_belong_to_the_broker_only_within_its_set() {
+        let own = header(dead_letter::KAFKA_TOPIC, "own");
+        let set = [
+            header(dead_letter::GROUP, ""),
+            header(dead_letter::KAFKA_TOPIC, "added"),
+            header(dead_letter::MAC, ""),
+        ];
+        let forwarded = [own].into_iter().chain(set).chain([own]);
+        assert!(without_forwarded(forwarded).eq([own, own]));
+
+        let full = repeat_n(own, APPLICATION_HEADERS_MAX).chain(set);
+        assert_eq!(check(full.clone()), Ok(()));
+        assert_eq!(check(full.chain([own])), Err(RecordError::TooManyHeaders));
     }
 
     #[test]

@@ -28,7 +28,7 @@ use crate::mutations::{Rule, holds};
 pub const FAILURES_MAX: usize = 8;
 
 /// The most headers that one dead letter adds: one per failure, and the others in [`dead_letter`].
-pub(super) const DEAD_LETTER_SET_MAX: usize = FAILURES_MAX + 12;
+pub(super) const DEAD_LETTER_SET_MAX: usize = FAILURES_MAX + 18;
 
 /// Longest error text of a failure other than the last, in bytes.
 const EARLIER_ERROR_BYTES_MAX: usize = 256;
@@ -243,10 +243,11 @@ impl Message {
         let adds_id = added.iter().any(|(name, _)| *name == headers::MESSAGE_ID);
         let keeps_failures = !added.iter().any(|(name, _)| *name == dead_letter::GROUP)
             || self.has_room_for_failure();
-        let is_replaced = move |name: &[u8]| {
+        let mut is_dead_letter_header = headers::dead_letter_matcher();
+        let mut is_replaced = move |name: &[u8]| {
             headers::is_delivery_header(name)
                 || (adds_id && name == headers::MESSAGE_ID.as_bytes())
-                || (!keeps_failures && headers::is_dead_letter_header(name))
+                || (!keeps_failures && is_dead_letter_header(name))
         };
         let own = headers::without_repeats(self.headers.refs())
             .filter(move |header| !is_replaced(header.key));
@@ -259,7 +260,8 @@ impl Message {
     /// Whether another set of dead-letter headers fits after those of earlier groups.
     fn has_room_for_failure(&self) -> bool {
         let names = self.headers.refs().map(|header| header.key);
-        let earlier = names.filter(|name| headers::is_dead_letter_header(name));
+        let mut is_dead_letter_header = headers::dead_letter_matcher();
+        let earlier = names.filter(|name| is_dead_letter_header(name));
         earlier.count() + DEAD_LETTER_SET_MAX <= headers::DEAD_LETTER_HEADERS_MAX
     }
 }
@@ -403,6 +405,7 @@ mod tests {
         let mut builder = BatchBuilder::new(BatchOptions::default());
         builder.append(1, None, None, &own).unwrap();
         let mut added = alloc::vec![(dead_letter::GROUP, String::new()); DEAD_LETTER_SET_MAX];
+        added[1..].fill((dead_letter::KAFKA_TOPIC, String::new()));
         added.push((headers::MESSAGE_ID, "id".into()));
         for _ in 0..60 {
             let message = Message::find(&builder.build().unwrap().freeze(), Offset::ZERO).unwrap();

@@ -16,7 +16,9 @@ use std::num::NonZeroU32;
 use bytes::Bytes;
 use corelog_api::Field;
 use corelog_api::publish::PublishMessage;
-use corelog_batch::headers::{DELIVER_AT, OBJECT, UPLOAD_ID, is_reserved, number};
+use corelog_batch::headers::{
+    DELIVER_AT, OBJECT, UPLOAD_ID, dead_letter_matcher, is_reserved, number,
+};
 use corelog_batch::payload::PayloadRef;
 use corelog_batch::{
     BatchBuilder, BatchOptions, BuildError, HeaderRef, RecordError, partition_for_key,
@@ -271,9 +273,13 @@ fn decode_message<'m>(
         (_, false) => return Err("upload_id and a payload are mutually exclusive".into()),
     }
     let mut forwarded_deliver_at_ms = None;
+    let mut is_dead_letter_header = dead_letter_matcher();
     for header in &message.headers.0 {
         let name = header.name.0.as_ref();
         let value = decode_field(&header.value, &header.value_base64, "value")?;
+        if is_dead_letter_header(name.as_bytes()) {
+            continue;
+        }
         if name == DELIVER_AT {
             let time_ms = value.as_deref().and_then(number::<u64>);
             forwarded_deliver_at_ms =

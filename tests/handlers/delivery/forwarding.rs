@@ -5,6 +5,7 @@ use corelog_batch::payload::PayloadRef;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef, batches};
 use corelog_harness::kafka::Connection;
 use corelog_harness::wait;
+use corelog_steps::delivery::dead_letters::Group;
 use corelog_steps::message;
 use corelog_wire::*;
 use serde_json::{Value, json};
@@ -32,6 +33,7 @@ fn kafka_record_is_stored_without_the_headers_of_the_broker() {
         (headers::ATTEMPT, "5"),
         (headers::VERSION, "9:9"),
         (dead_letter::GROUP, "other"),
+        (dead_letter::KAFKA_GROUP, "other"),
     ]
     .map(|(name, value)| HeaderRef {
         key: name.as_bytes(),
@@ -94,4 +96,70 @@ fn dead_letter_can_circulate_over_http_without_growing() {
         fixture.publish_json("jobs", json!([again]));
     }
     assert_eq!(counts, [2; 3]);
+}
+
+/// The message is a dead letter that was copied from Kafka, or pretends to be one.
+#[test]
+fn kafka_dead_letter_headers_follow_those_of_the_message() {
+    let fixture = Fixture::standalone();
+    let group = Group::create(&fixture, "jobs", 1, "key");
+    let own = json!({ "__dlq.errors.topic": "other" });
+    fixture.publish_json(
+        "jobs",
+        json!([{ "message_key": "k", "payload": "x", "headers": own }]),
+    );
+    let first = group.lease(1);
+    let kafka_headers = |message: &Value| {
+        let headers = message["headers"].as_array().unwrap().iter();
+        Vec::from_iter(headers.filter_map(|header| {
+            let name = header["name"].as_str()?.strip_prefix("__dlq.errors.")?;
+            Some(format!("{name}={}", header["value"].as_str()?))
+        }))
+    };
+    let dead_letter = |offset: u64| {
+        let path = format!("/v1/topics/jobs.jobs.dlq/partitions/0/messages/{offset}");
+        wait::for_value("the dead letter is stored", || {
+            let (status, letter) = fixture.request("GET", &path, &Value::Null);
+            (status == 200).then_some(letter)
+        })
+    };
+    fixture.nack("jobs", &first, "permanent", "failed");
+    assert_eq!(
+        kafka_headers(&dead_letter(0)),
+        [
+            "topic=other",
+            "topic=jobs",
+            "partition=0",
+            "offset=0",
+            "group=jobs",
+            "delivery.count=1",
+            "message=Offset rejected by client."
+        ]
+    );
+
+    group.wait_listed(1);
+    assert_eq!(group.redrive(json!({})), [1, 0, 0]);
+    for _ in 0..2 {
+        let again = group.lease(1);
+        assert_eq!(again[0]["headers"], first[0]["headers"]);
+        fixture.nack("jobs", &again, "transient", "failed");
+    }
+    let letter = dead_letter(1);
+    assert_eq!(
+        kafka_headers(&letter)[5..],
+        [
+            "delivery.count=3",
+            "message=Offset delivery count exceeded the threshold."
+        ]
+    );
+
+    fixture.create_topic("out", 1, json!({}));
+    fixture.publish_json(
+        "out",
+        json!([{ "payload": "x", "headers": letter["headers"] }]),
+    );
+    assert_eq!(
+        kafka_headers(&fixture.lease("readers", "out", 1)[0]),
+        ["topic=other"]
+    );
 }

@@ -246,6 +246,19 @@ impl Encoder<'_> {
             ));
         }
         added.extend(omits_content.then(|| (names::CONTENT_OMITTED, String::new())));
+        // Consumers may compare these texts, so they are exactly Kafka's.
+        let cause = match last.map(|failure| failure.class) {
+            Some(ErrorClass::Permanent) => "Offset rejected by client.",
+            _ => "Offset delivery count exceeded the threshold.",
+        };
+        added.extend([
+            (names::KAFKA_TOPIC, self.source_name.into()),
+            (names::KAFKA_PARTITION, self.source.partition.to_string()),
+            (names::KAFKA_OFFSET, message.offset.to_string()),
+            (names::KAFKA_GROUP, self.subscription.group.clone()),
+            (names::KAFKA_DELIVERY_COUNT, history.attempts.to_string()),
+            (names::KAFKA_MESSAGE, cause.into()),
+        ]);
         let content = if omits_content { &empty } else { message };
         let mac = mac(
             self.subscription.secret,
