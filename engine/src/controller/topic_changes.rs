@@ -435,9 +435,9 @@ fn place_new_partitions(
             .map(|(index, brokers)| (index as i32, brokers.clone()))
             .collect();
         let assigned = check_brokers(image, &topic.tenant, &numbered)?;
-        if let Some(count) = assigned.iter().map(Vec::len).find(|count| *count < factor) {
+        if let Some(count) = assigned.iter().map(Vec::len).find(|count| *count != factor) {
             let detail = format!(
-                "topic {} has replication factor {factor}, but the assignment lists only {count}",
+                "topic {} has replication factor {factor}, but an assignment lists {count} brokers; list {factor}",
                 topic.name
             );
             return Err(DetailedRejection::new(

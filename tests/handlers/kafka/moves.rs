@@ -77,30 +77,44 @@ fn produce(cluster: &Cluster, producer: (i64, i16), is_done: impl Fn() -> bool) 
     offsets
 }
 
-/// Moves the partition to these brokers, and waits until the move is complete.
-fn reassign(cluster: &Cluster, brokers: &[i32]) {
-    let partition = message!(ReassignablePartition {
-        replicas: brokers.to_vec()
+/// Assigns these partitions to `brokers`, and returns the error code, which must be the same for all.
+fn start_reassignment(connection: &mut Connection, indexes: &[i32], brokers: &[i32]) -> ErrorCode {
+    let partitions = indexes.iter().map(|&index| {
+        message!(ReassignablePartition {
+            partition_index: index,
+            replicas: brokers.to_vec()
+        })
     });
     let topic = message!(ReassignableTopic {
         name: TOPIC,
-        partitions: [partition]
+        partitions: Vec::from_iter(partitions)
     });
     let request = message!(AlterPartitionReassignmentsRequest { topics: [topic] });
-    let mut connection = cluster.brokers[0].kafka().unwrap();
     let response = connection.request(&request, 0).unwrap();
-    let result = &response.responses[0].partitions[0];
-    assert_eq!(
-        result.error_code,
-        ErrorCode::NONE,
-        "{brokers:?}: {result:?}"
+    let results = &response.responses[0].partitions;
+    let code = results[0].error_code;
+    assert!(
+        results.iter().all(|result| result.error_code == code),
+        "{results:?}"
     );
+    code
+}
+
+/// Moves all partitions to these brokers, and waits until the move is complete.
+fn reassign(cluster: &Cluster, brokers: &[i32]) {
+    let mut connection = cluster.brokers[0].kafka().unwrap();
+    let partitions = |connection: &mut Connection| {
+        let mut topics = connection.metadata().unwrap().topics.into_iter();
+        let topic = topics.find(|topic| topic.name.as_deref() == Some(TOPIC));
+        topic.unwrap().partitions
+    };
+    let indexes = Vec::from_iter(0..partitions(&mut connection).len() as i32);
+    let code = start_reassignment(&mut connection, &indexes, brokers);
+    assert_eq!(code, ErrorCode::NONE, "{brokers:?}");
     wait::until("the reassignment is complete", || {
-        let topics = connection.metadata().unwrap().topics;
-        let topic = topics
+        let has_replicas = partitions(&mut connection)
             .iter()
-            .find(|topic| topic.name.as_deref() == Some(TOPIC));
-        let has_replicas = topic.unwrap().partitions[0].replica_nodes == brokers;
+            .all(|partition| partition.replica_nodes == brokers);
         let listed = connection.request(&ListPartitionReassignmentsRequest::default(), 0);
         has_replicas && listed.unwrap().topics.is_empty()
     });
@@ -138,4 +152,69 @@ fn planned_moves_acknowledge_each_batch_at_its_offset_or_redirect_it() {
         fetched.error_code.is_none() && stored.len() as i64 == fetched.high_watermark
     });
     assert_eq!(stored, Vec::from_iter((0..).zip(acknowledged)));
+}
+
+/// The Terraform provider replaces the settings of a topic, and then reassigns all its partitions.
+#[test]
+fn replication_factor_is_lowered_as_far_as_the_settings_allow() {
+    let fixture = Fixture::zones();
+    let cluster = &fixture.cluster;
+    fixture.create_topic(TOPIC, 2, json!({}));
+    fixture.publish_json(TOPIC, json!([{ "payload": "kept" }]));
+    let mut kafka = cluster.brokers[0].kafka().unwrap();
+    let replace_settings = |kafka: &mut Connection, setting: Option<(&str, &str)>| {
+        let config = setting.map(|(name, value)| {
+            message!(AlterableConfig {
+                name: name,
+                value: WireString::from(value)
+            })
+        });
+        let resource = message!(AlterConfigsResource {
+            resource_type: 2_i8,
+            resource_name: TOPIC,
+            configs: Vec::from_iter(config)
+        });
+        let request = message!(AlterConfigsRequest {
+            resources: [resource]
+        });
+        let response = kafka.request(&request, 1).unwrap();
+        assert_eq!(response.responses[0].error_code, ErrorCode::NONE);
+    };
+    let durability = || fixture.get("/v1/topics/orders")["durability"].clone();
+    reassign(cluster, &[1, 2]);
+
+    for (broker_ids, expected) in [
+        (vec![1], ErrorCode::INVALID_REPLICA_ASSIGNMENT),
+        (vec![1, 2, 3], ErrorCode::INVALID_REPLICA_ASSIGNMENT),
+        (vec![2, 3], ErrorCode::NONE),
+    ] {
+        let topic = message!(CreatePartitionsTopic {
+            name: TOPIC,
+            count: 3,
+            assignments: vec![CreatePartitionsAssignment { broker_ids }]
+        });
+        let request = message!(CreatePartitionsRequest {
+            topics: [topic],
+            validate_only: true
+        });
+        let response = kafka.request(&request, 3).unwrap();
+        assert_eq!(response.results[0].error_code, expected);
+    }
+
+    for (setting, indexes) in [
+        (Some(("corelog.durability", "two-zones")), [0, 1]),
+        (Some(("min.insync.replicas", "2")), [0, 1]),
+        (None, [0, 0]),
+    ] {
+        replace_settings(&mut kafka, setting);
+        let code = start_reassignment(&mut kafka, &indexes, &[1]);
+        assert_eq!(code, ErrorCode::INVALID_REPLICATION_FACTOR, "{setting:?}");
+    }
+    let code = start_reassignment(&mut kafka, &[0, 1], &[9]);
+    assert_eq!(code, ErrorCode::INVALID_REPLICA_ASSIGNMENT);
+    assert_eq!(durability(), "two-zones");
+
+    reassign(cluster, &[1]);
+    assert_eq!(durability(), "one-disk");
+    assert_eq!(fixture.lease("readers", TOPIC, 1)[0]["payload"], "kept");
 }

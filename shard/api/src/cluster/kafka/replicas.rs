@@ -112,7 +112,7 @@ pub(crate) async fn reassign(
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
     let may_resize = request.allow_replication_factor_change;
-    let planned = call.service.cluster().plan_commands(|_, image| {
+    let plan = |_: Catalog<'_>, image: &Image| {
         let topics = request.topics.iter().map(|topic| {
             let commands = topic.partitions.iter().map(|partition| {
                 let broker = |node: &i32| call.addressing.broker(*node);
@@ -127,7 +127,14 @@ pub(crate) async fn reassign(
             (topic.name.clone(), commands.unzip())
         });
         topics.collect::<Vec<TopicCommands>>()
-    });
+    };
+    if may_resize {
+        let planned = call.service.cluster().plan_commands(plan);
+        for topic in planned.unwrap_or_default() {
+            allow_single_replicas(call, topic).await;
+        }
+    }
+    let planned = call.service.cluster().plan_commands(plan);
     let mut response = AlterPartitionReassignmentsResponse {
         allow_replication_factor_change: may_resize,
         ..AlterPartitionReassignmentsResponse::default()
@@ -157,6 +164,21 @@ pub(crate) async fn reassign(
         });
     }
     response
+}
+
+/// Lowers the default durability of a topic if that alone rejects all its reassignments. Kafka has no replication
+/// factor other than these assignments, so its tools cannot state more clearly that they want one replica.
+async fn allow_single_replicas(call: &Call, (name, (indexes, commands)): TopicCommands) {
+    let lacks_replicas =
+        |command| matches!(command, Err((ErrorCode::INVALID_REPLICATION_FACTOR, _)));
+    if commands.into_iter().all(lacks_replicas)
+        && let Ok(id) = find_partition(call, &name, 0)
+    {
+        let partitions = BTreeSet::from_iter(indexes).len();
+        let cluster = call.service.cluster();
+        // After a failure the reassignments are still rejected, with the remedy.
+        let _ = cluster.lower_default_durability(id.topic, partitions).await;
+    }
 }
 
 /// ListPartitionReassignments.
