@@ -26,7 +26,7 @@ use corelog_engine::log::LogFloors;
 use corelog_engine::metadata::{Image, MetadataRecord, TopicTag};
 use corelog_engine::partition::mirror::MirrorFence;
 use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaReport};
-use corelog_engine::quota::{QuotaView, Rate, TokenGrant, TokenRequest, UsageTable};
+use corelog_engine::quota::{ClientKey, QuotaView, Rate, TokenGrant, TokenRequest, UsageTable};
 use corelog_engine::rejection::DetailedRejection;
 use corelog_engine::request::{
     Change, PartitionDescription, Publish, Request, RequestId, RequestResult, WatcherId,
@@ -269,8 +269,8 @@ pub struct ReplicaActivity {
 /// A quota message from a core to the support thread.
 #[derive(Debug)]
 pub enum QuotaRequest {
-    /// Requests or returns tokens. The response is a [`QuotaUpdate::Grant`].
-    Tokens(TenantId, Rate, TokenRequest),
+    /// Requests or returns the tokens of a tenant or one of its client ids. The response is a [`QuotaUpdate::Grant`].
+    Tokens(TenantId, Option<ClientKey>, Rate, TokenRequest),
     /// Reports a tenant's connections on the core. The response is their number in the cluster.
     Connections(TenantId, u64, Option<Reply<u64>>),
 }
@@ -279,7 +279,7 @@ pub enum QuotaRequest {
 #[derive(Debug)]
 pub enum QuotaUpdate {
     /// The response to [`QuotaRequest::Tokens`].
-    Grant(TenantId, Rate, TokenGrant),
+    Grant(TenantId, Option<ClientKey>, Rate, TokenGrant),
     /// The latest usage, and the amounts in it that the receiving core reported.
     View(Arc<QuotaView>, UsageTable),
 }

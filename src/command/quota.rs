@@ -1,11 +1,13 @@
-//! `quota set|unset|describe`.
+//! `quota set|unset|describe` and `quota rule set|unset|list`.
 
 use std::collections::BTreeMap;
 
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use corelog_api::operations;
-use corelog_api::tenants::{QuotaChanges, Quotas, TenantDescription};
+use corelog_api::tenants::{
+    ChangeQuotaRuleRequest, QuotaChanges, QuotaRule, QuotaScope, Quotas, TenantDescription,
+};
 use corelog_tuning::quantity::parse_count;
 use serde::Serialize;
 use serde_json::json;
@@ -21,23 +23,68 @@ use crate::units::{BYTES, MILLISECONDS};
 #[derive(Debug, Subcommand)]
 pub enum QuotaCommand {
     /// Set quotas of a tenant. Its other quotas stay unchanged.
-    Set(Box<SetArguments>),
+    Set(Box<SetArguments<TenantName>>),
     /// Remove quotas of a tenant.
-    Unset(UnsetArguments),
+    Unset(UnsetArguments<TenantName>),
     /// Show the quotas of a tenant and its usage.
     #[command(aliases = ["list", "ls"])]
     Describe(DescribeArguments),
+    /// Manage the default quotas of tenants, and the quotas of Kafka client ids.
+    #[command(subcommand)]
+    Rule(RuleCommand),
+}
+
+/// Subcommands of `quota rule`.
+#[derive(Debug, Subcommand)]
+pub enum RuleCommand {
+    /// Set quotas of a rule. Its other quotas stay unchanged.
+    Set(Box<SetArguments<RuleScope>>),
+    /// Remove quotas of a rule.
+    Unset(UnsetArguments<RuleScope>),
+    /// List the rules.
+    #[command(visible_alias = "ls")]
+    List(ConnectionArguments),
+}
+
+/// The tenant whose quotas change.
+#[derive(Args, Debug)]
+pub struct TenantName {
+    /// Tenant name.
+    tenant: String,
+}
+
+/// The rule whose quotas change.
+#[derive(Args, Debug)]
+#[group(required = true, multiple = false)]
+pub struct RuleScope {
+    /// Apply to each tenant that has no limit of its own.
+    #[arg(long)]
+    tenants: bool,
+    /// Apply to each Kafka client id that has no limit of its own, on each broker.
+    #[arg(long)]
+    clients: bool,
+    /// Apply to this Kafka client id, on each broker.
+    #[arg(long, value_name = "ID")]
+    client_id: Option<String>,
 }
 
 /// Arguments of `set`.
 #[derive(Args, Debug)]
-pub struct SetArguments {
-    /// Tenant name.
-    tenant: String,
+pub struct SetArguments<T: Args> {
+    #[command(flatten)]
+    target: T,
     #[command(flatten)]
     limits: Limits,
     #[command(flatten)]
     connection: ConnectionArguments,
+}
+
+impl<T: Args> SetArguments<T> {
+    fn changes(&self) -> QuotaChanges {
+        let mut changes = self.limits.by_name();
+        changes.retain(|_, limit| limit.is_some());
+        QuotaChanges(changes)
+    }
 }
 
 /// The quotas, by their names in the HTTP API.
@@ -100,9 +147,9 @@ impl Limits {
 
 /// Arguments of `unset`.
 #[derive(Args, Debug)]
-pub struct UnsetArguments {
-    /// Tenant name.
-    tenant: String,
+pub struct UnsetArguments<T: Args> {
+    #[command(flatten)]
+    target: T,
     /// Quota names, such as ingress-bytes-per-s.
     #[arg(value_name = "QUOTA", required_unless_present = "all", value_parser = parse_name)]
     quotas: Vec<String>,
@@ -111,6 +158,14 @@ pub struct UnsetArguments {
     all: bool,
     #[command(flatten)]
     connection: ConnectionArguments,
+}
+
+impl<T: Args> UnsetArguments<T> {
+    fn changes(&self) -> QuotaChanges {
+        let mut changes = Limits::default().by_name();
+        changes.retain(|name, _| self.all || self.quotas.contains(name));
+        QuotaChanges(changes)
+    }
 }
 
 fn parse_whole_count(text: &str) -> Result<u64, String> {
@@ -132,7 +187,7 @@ fn parse_name(text: &str) -> Result<String, String> {
 
 /// Runs the command.
 pub fn run(command: &QuotaCommand, output: &Output) -> Result<(), Failure> {
-    let (tenant, connection, changes) = match command {
+    let (TenantName { tenant }, connection, changes) = match command {
         QuotaCommand::Describe(arguments) => {
             let described = arguments.fetch()?;
             let tenant = &described.tenant;
@@ -140,18 +195,11 @@ pub fn run(command: &QuotaCommand, output: &Output) -> Result<(), Failure> {
             let result = json!({ "tenant": tenant.name, "quotas": tenant.quotas, "usage": usage });
             return output.result(&result, |_| usage_table(&described).to_string());
         }
-        QuotaCommand::Set(arguments) => {
-            let mut changes = arguments.limits.by_name();
-            changes.retain(|_, limit| limit.is_some());
-            (&arguments.tenant, &arguments.connection, changes)
-        }
-        QuotaCommand::Unset(arguments) => {
-            let mut changes = Limits::default().by_name();
-            changes.retain(|name, _| arguments.all || arguments.quotas.contains(name));
-            (&arguments.tenant, &arguments.connection, changes)
-        }
+        QuotaCommand::Rule(command) => return run_rule(command, output),
+        QuotaCommand::Set(set) => (&set.target, &set.connection, set.changes()),
+        QuotaCommand::Unset(unset) => (&unset.target, &unset.connection, unset.changes()),
     };
-    let operation = operations::change_quotas(tenant, &QuotaChanges(changes));
+    let operation = operations::change_quotas(tenant, &changes);
     let Quotas(quotas) = connection.discover()?.call(&operation)?;
     output.result(&json!({ "tenant": tenant, "quotas": quotas }), |_| {
         if quotas.is_empty() {
@@ -162,6 +210,44 @@ pub fn run(command: &QuotaCommand, output: &Output) -> Result<(), Failure> {
             .map(|(name, limit)| [cell(name), cell(with_unit(name, *limit))]);
         Table::new(["QUOTA", "LIMIT"], rows).to_string()
     })
+}
+
+fn run_rule(command: &RuleCommand, output: &Output) -> Result<(), Failure> {
+    let change = |rule: &RuleScope, quotas| {
+        operations::change_quota_rule(&ChangeQuotaRuleRequest {
+            scope: if rule.tenants {
+                QuotaScope::Tenants
+            } else {
+                QuotaScope::Clients
+            },
+            client_id: rule.client_id.clone(),
+            quotas,
+        })
+    };
+    let (connection, operation) = match command {
+        RuleCommand::Set(set) => (&set.connection, change(&set.target, set.changes())),
+        RuleCommand::Unset(unset) => (&unset.connection, change(&unset.target, unset.changes())),
+        RuleCommand::List(connection) => (connection, operations::describe_quota_rules()),
+    };
+    let listed = connection.discover()?.call(&operation.verbatim())?;
+    output.result(&listed, |listed| format_rules(&listed.rules))
+}
+
+fn format_rules(rules: &[QuotaRule]) -> String {
+    if rules.is_empty() {
+        return "no quota rules".into();
+    }
+    let rows = rules.iter().flat_map(|rule| {
+        rule.quotas.iter().map(move |(name, limit)| {
+            [
+                cell(&rule.scope),
+                optional_cell(rule.client_id.as_ref()),
+                cell(name),
+                cell(with_unit(name, *limit)),
+            ]
+        })
+    });
+    Table::new(["SCOPE", "CLIENT ID", "QUOTA", "LIMIT"], rows).to_string()
 }
 
 fn with_unit(quota: &str, number: u64) -> String {

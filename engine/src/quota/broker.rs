@@ -7,6 +7,7 @@ use alloc::vec::Vec;
 use minicbor::{Decode, Encode};
 
 use super::broker_bucket::{BrokerBucket, Demand};
+use super::clients::{ClientBuckets, ClientKey};
 use super::{DiskPressure, QuotaView, Rate, TokenGrant, TokenRequest, Usage, UsageTable};
 use crate::encoding::bounded_map;
 use crate::ids::{BrokerId, CoreIndex, TenantId};
@@ -84,6 +85,7 @@ fn raise(
 #[derive(Debug)]
 pub struct BrokerQuotas {
     buckets: BTreeMap<(TenantId, Rate), BrokerBucket>,
+    clients: ClientBuckets,
     peers: Peers,
     /// The amounts in use on each core.
     cores: Vec<UsageTable>,
@@ -108,6 +110,7 @@ impl BrokerQuotas {
     pub fn new(cores: usize, now: Monotonic) -> Self {
         Self {
             buckets: BTreeMap::new(),
+            clients: ClientBuckets::default(),
             peers: Peers::default(),
             cores: vec![UsageTable::default(); cores],
             charged: UsageTable::default(),
@@ -162,6 +165,18 @@ impl BrokerQuotas {
             .checks
             .after_step(|checker| bucket.check_invariants(checker));
         grant
+    }
+
+    /// Serves a core's request for the tokens of a client id.
+    pub fn grant_to_client(
+        &mut self,
+        core: CoreIndex,
+        key: (TenantId, ClientKey, Rate),
+        request: TokenRequest,
+        now: Monotonic,
+    ) -> TokenGrant {
+        self.clients
+            .grant(core, self.cores.len(), key, request, now)
     }
 
     /// Records a tenant's `open` connections on a core, and returns their number in the cluster.
@@ -236,6 +251,7 @@ impl BrokerQuotas {
                 .after_step(|checker| bucket.check_invariants(checker));
             !bucket.is_idle(now)
         });
+        self.clients.tick(elapsed_s, now);
         self.history.truncate(RATE_TICKS - 1);
         let charged = core::mem::take(&mut self.charged);
         self.history.push_front((previous, charged));

@@ -4,6 +4,7 @@
 //! share of the limit, which it computes from the demand that its peers report in the health poll.
 //! Each core has a [`CoreBucket`], which it fills from the broker's bucket ahead of use. Tokens
 //! therefore go to the cores that have requests, and the number of cores does not affect the rate.
+//! The rates of a Kafka client id use the same buckets, but brokers do not share their limits.
 //!
 //! Amounts are counted on each core. [`BrokerQuotas`] adds up the counts of all cores and brokers
 //! and returns them to the cores in a [`QuotaView`].
@@ -21,6 +22,7 @@ mod broker_bucket;
 mod usage;
 mod view;
 mod allowance;
+mod clients;
 mod broker;
 mod group_session;
 #[cfg(test)]
@@ -28,8 +30,9 @@ mod tests;
 
 pub use self::allowance::Allowance;
 pub use self::broker::{BrokerQuotas, QuotaReport};
+pub use self::clients::ClientKey;
 pub use self::core_bucket::CoreBucket;
 pub use self::group_session::GroupSession;
 pub use self::rate::{Overflow, Rate, RateLimit, TokenGrant, TokenRequest};
 pub use self::usage::{TenantUsage, Usage, UsageTable};
-pub use self::view::{DiskPressure, QuotaView, in_flight_share};
+pub use self::view::{BURST_MS_DEFAULT, DiskPressure, QuotaView, in_flight_share};

@@ -9,8 +9,8 @@ use crate::ids::TenantId;
 use crate::rejection::Rejection;
 use crate::tenant::{Priority, Quota, Registry, Tenant};
 
-/// The burst allowance of a tenant without [`Quota::BurstMs`], in milliseconds.
-const BURST_MS_DEFAULT: u64 = 1_000;
+/// The burst allowance of a client id, and of a tenant without [`Quota::BurstMs`], in milliseconds.
+pub const BURST_MS_DEFAULT: u64 = 1_000;
 
 /// The restrictions on tenants between a low and a full disk ([`crate::disk::DiskLevel`]).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]

@@ -543,6 +543,22 @@ operations! {
         document: [optional_body().forwarded().errors(&[404])],
     }
 
+    /// Get the default quotas of tenants and the quotas of Kafka client ids.
+    DescribeQuotaRules: GET "/v1/quota-rules" {
+        call: describe_quota_rules,
+        response: 200 tenants::QuotaRules,
+        priority: Admin, memory: Entries, quota: Cpu,
+    }
+
+    /// Set or remove default quotas of tenants, or quotas of Kafka client ids.
+    ChangeQuotaRule: PATCH "/v1/quota-rules" {
+        call: change_quota_rule,
+        body: Json(tenants::ChangeQuotaRuleRequest),
+        response: 200 tenants::QuotaRules,
+        priority: Admin, memory: Entries, quota: Cpu,
+        document: [forwarded().errors(&[409])],
+    }
+
     /// List the ACLs of a tenant.
     ListAcls: GET "/v1/tenants/{tenant}/acls" {
         call: list_acls(tenant: String),

@@ -72,6 +72,46 @@ schema::placeholder_schema!(Quotas);
 #[cfg(feature = "openapi")]
 schema::placeholder_schema!(QuotaChanges);
 
+/// Those to whom a quota rule applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum QuotaScope {
+    Clients,
+    Tenants,
+}
+
+/// The body of `PATCH /v1/quota-rules`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ChangeQuotaRuleRequest {
+    pub scope: QuotaScope,
+    /// Restricts the scope `clients` to one Kafka client id.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(min_length = 1, max_length = 255))]
+    pub client_id: Option<String>,
+    pub quotas: QuotaChanges,
+}
+
+/// Limits for each tenant or Kafka client id that has none of its own, or for one client id.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct QuotaRule {
+    #[cfg_attr(feature = "openapi", schema(value_type = QuotaScope))]
+    pub scope: Open<QuotaScope>,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub client_id: Option<String>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Quotas))]
+    pub quotas: BTreeMap<String, u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct QuotaRules {
+    pub rules: Vec<QuotaRule>,
+}
+
 /// A tenant's settings and quotas.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -82,7 +122,7 @@ pub struct Tenant {
     pub priority: Open<Priority>,
     #[cfg_attr(feature = "openapi", schema(required))]
     pub pool: Option<String>,
-    /// The limits that are set.
+    /// The limits that apply, including those of the rule for all tenants.
     #[cfg_attr(feature = "openapi", schema(value_type = Quotas))]
     pub quotas: BTreeMap<String, u64>,
 }

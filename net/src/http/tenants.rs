@@ -1,8 +1,10 @@
 //! Tenant and quota operations.
 
+use std::collections::BTreeMap;
+
 use corelog_api::{Field, tenants as api};
 use corelog_engine::quota::TenantUsage;
-use corelog_engine::tenant::{Quota, Tenant, TenantPatch};
+use corelog_engine::tenant::{Quota, QuotaChanges, QuotaScope, Quotas, Tenant, TenantPatch};
 
 use super::enums::{ToApi, ToEngine};
 use super::{HttpResponse, Listed, Page, Problem};
@@ -57,17 +59,53 @@ pub fn validate_quotas(
     Ok(patch)
 }
 
+/// The rule to change, and its changes.
+///
+/// # Errors
+/// 400 for an unknown quota, or a client id with the scope `tenants`.
+pub fn validate_quota_rule(
+    body: api::ChangeQuotaRuleRequest,
+) -> Result<(QuotaScope, QuotaChanges), Problem> {
+    let scope = match (body.scope, body.client_id) {
+        (api::QuotaScope::Clients, None) => QuotaScope::Clients,
+        (api::QuotaScope::Clients, Some(id)) => QuotaScope::Client(id),
+        (api::QuotaScope::Tenants, None) => QuotaScope::Tenants,
+        (api::QuotaScope::Tenants, Some(_)) => {
+            return Err(Problem::invalid("client_id needs the scope clients"));
+        }
+    };
+    Ok((scope, validate_quotas(&body.quotas)?.quotas))
+}
+
+/// Describes a quota rule.
+pub fn quota_rule_view(scope: &QuotaScope, quotas: &Quotas) -> api::QuotaRule {
+    let (scope, client_id) = match scope {
+        QuotaScope::Tenants => (api::QuotaScope::Tenants, None),
+        QuotaScope::Clients => (api::QuotaScope::Clients, None),
+        QuotaScope::Client(id) => (api::QuotaScope::Clients, Some(id.clone())),
+    };
+    api::QuotaRule {
+        scope: scope.into(),
+        client_id,
+        quotas: by_name(quotas),
+    }
+}
+
+fn by_name(quotas: &Quotas) -> BTreeMap<String, u64> {
+    let quotas = quotas.iter();
+    quotas
+        .map(|(quota, limit)| (quota.name().to_owned(), *limit))
+        .collect()
+}
+
 /// Describes `tenant`.
 pub fn tenant_view(tenant: &Tenant) -> TenantView {
-    let quotas = tenant.quotas.iter();
     TenantView {
         name: tenant.name.clone(),
         weight: tenant.weight,
         priority: tenant.priority.to_api(),
         pool: tenant.pool.clone(),
-        quotas: quotas
-            .map(|(quota, limit)| (quota.name().to_owned(), *limit))
-            .collect(),
+        quotas: by_name(&tenant.quotas),
     }
 }
 

@@ -1,11 +1,11 @@
 //! DescribeClientQuotas and AlterClientQuotas (KIP-546).
 //!
 //! Quotas belong to tenants, but Kafka's tools know only users, client ids and addresses. The entity
-//! type `user` therefore names a tenant, and no other entity has quotas.
+//! type `user` therefore names a tenant. The default user and client ids are the scopes of quota rules.
 
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::QUOTA_MAX;
-use corelog_engine::tenant::{Quota, Tenant, TenantPatch};
+use corelog_engine::tenant::{Quota, QuotaChanges, QuotaScope, Quotas, Tenant};
 use corelog_wire::{
     DescribeClientQuotasRequest, QuotaAlteration, QuotaEntity, QuotaEntry, QuotaOperation,
     QuotaValue, WireString,
@@ -69,12 +69,35 @@ pub fn check_filter(request: &DescribeClientQuotasRequest) -> Result<(), Detaile
     Ok(())
 }
 
-/// The entry of a tenant, if it has quotas and matches the filter.
-pub fn entry(request: &DescribeClientQuotasRequest, tenant: &Tenant) -> Option<QuotaEntry> {
+/// The entry of a tenant, if it has quotas of its own and matches the filter.
+pub fn tenant_entry(request: &DescribeClientQuotasRequest, tenant: &Tenant) -> Option<QuotaEntry> {
+    entry(request, USER, Some(&tenant.name), &tenant.own_quotas)
+}
+
+/// The entry of a quota rule, if it matches the filter.
+pub fn rule_entry(
+    request: &DescribeClientQuotasRequest,
+    scope: &QuotaScope,
+    quotas: &Quotas,
+) -> Option<QuotaEntry> {
+    match scope {
+        QuotaScope::Tenants => entry(request, USER, None, quotas),
+        QuotaScope::Clients => entry(request, CLIENT_ID, None, quotas),
+        QuotaScope::Client(id) => entry(request, CLIENT_ID, Some(id), quotas),
+    }
+}
+
+/// A `name` of `None` is the default entity.
+fn entry(
+    request: &DescribeClientQuotasRequest,
+    entity_type: &'static str,
+    name: Option<&str>,
+    quotas: &Quotas,
+) -> Option<QuotaEntry> {
     let matches = match request.components.as_slice() {
         [] => !request.strict,
-        [only] if only.entity_type == USER => {
-            only.match_type == MATCH_ANY || only.match_name.as_deref() == Some(tenant.name.as_str())
+        [only] if only.entity_type == entity_type => {
+            only.match_type == MATCH_ANY || only.match_name.as_deref() == name
         }
         _ => false,
     };
@@ -82,30 +105,47 @@ pub fn entry(request: &DescribeClientQuotasRequest, tenant: &Tenant) -> Option<Q
         key: WireString::from_static(key(*quota)),
         value_bits: (*limit as f64).to_bits().cast_signed(),
     };
-    (matches && !tenant.quotas.is_empty()).then(|| QuotaEntry {
+    (matches && !quotas.is_empty()).then(|| QuotaEntry {
         entity: vec![QuotaEntity {
-            entity_type: WireString::from_static(USER),
-            entity_name: Some(tenant.name.as_str().into()),
+            entity_type: WireString::from_static(entity_type),
+            entity_name: name.map(WireString::from),
         }],
-        values: tenant.quotas.iter().map(value).collect(),
+        values: quotas.iter().map(value).collect(),
     })
 }
 
-/// Converts an entry of AlterClientQuotas to a tenant name and its changes.
+/// What an entry of AlterClientQuotas changes.
+#[derive(Debug)]
+pub enum Target<'a> {
+    /// The tenant with this name.
+    Tenant(&'a str),
+    /// The quota rule of this scope.
+    Rule(QuotaScope),
+}
+
+/// Converts an entry of AlterClientQuotas.
 ///
 /// # Errors
 /// `InvalidRequest` for another kind of entity, an unknown or repeated key, or an invalid value.
-pub fn alteration(entry: &QuotaAlteration) -> Result<(&str, TenantPatch), DetailedRejection> {
-    let tenant = match entry.entity.as_slice() {
-        [only] if only.entity_type == USER => only.entity_name.as_deref(),
-        _ => None,
+pub fn alteration(
+    entry: &QuotaAlteration,
+) -> Result<(Target<'_>, QuotaChanges), DetailedRejection> {
+    let target = match entry.entity.as_slice() {
+        [only] if only.entity_type == USER => match only.entity_name.as_deref() {
+            Some(tenant) => Target::Tenant(tenant),
+            None => Target::Rule(QuotaScope::Tenants),
+        },
+        [only] if only.entity_type == CLIENT_ID => match only.entity_name.as_deref() {
+            Some(id) => Target::Rule(QuotaScope::Client(id.into())),
+            None => Target::Rule(QuotaScope::Clients),
+        },
+        _ => {
+            return Err(invalid_request(
+                "a quota needs exactly one entity, of the type user or client-id",
+            ));
+        }
     };
-    let tenant = tenant.ok_or_else(|| {
-        invalid_request(format!(
-            "default, client id and IP quotas are not supported: {ENTITY_HINT}"
-        ))
-    })?;
-    let mut patch = TenantPatch::default();
+    let mut changes = QuotaChanges::new();
     for operation in &entry.ops {
         let name = operation.key.as_str();
         let quota = Quota::ALL.into_iter().find(|quota| key(*quota) == name);
@@ -113,11 +153,11 @@ pub fn alteration(entry: &QuotaAlteration) -> Result<(&str, TenantPatch), Detail
             let keys = Quota::ALL.map(key).join(", ");
             invalid_request(format!("unknown quota `{name:.64}`; the keys are {keys}"))
         })?;
-        if patch.quotas.insert(quota, limit(operation)?).is_some() {
+        if changes.insert(quota, limit(operation)?).is_some() {
             return Err(invalid_request(format!("quota {name} is repeated")));
         }
     }
-    Ok((tenant, patch))
+    Ok((target, changes))
 }
 
 fn limit(operation: &QuotaOperation) -> Result<Option<u64>, DetailedRejection> {

@@ -1,14 +1,14 @@
-//! One tenant's tokens, counts and waiting requests on one core.
+//! The tokens, counts and waiting requests of one tenant, or of one of its client ids, on one core.
 
 use std::cell::{Cell, RefCell};
 
 use corelog_engine::ids::TenantId;
 use corelog_engine::quota::{
-    CoreBucket, Overflow, Rate, RateLimit, TokenGrant, TokenRequest, Usage, UsageTable,
-    in_flight_share,
+    BURST_MS_DEFAULT, ClientKey, CoreBucket, Overflow, Rate, RateLimit, TokenGrant, TokenRequest,
+    Usage, UsageTable, in_flight_share,
 };
 use corelog_engine::rejection::{QuotaUse, Rejection};
-use corelog_engine::tenant::{Quota, Tenant};
+use corelog_engine::tenant::{Quota, QuotaScope, Tenant};
 use corelog_engine::time::Monotonic;
 use corelog_runtime::clock;
 use corelog_runtime::tenants::take_cpu_ns;
@@ -43,9 +43,26 @@ struct RateState {
     waiting: WaitQueue,
 }
 
+/// A Kafka client id.
+pub(super) struct Client {
+    pub key: ClientKey,
+    scope: QuotaScope,
+}
+
+impl Client {
+    pub fn new(id: &[u8]) -> Self {
+        Self {
+            key: ClientKey::of(id),
+            scope: QuotaScope::Client(String::from_utf8_lossy(id).into_owned()),
+        }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Account {
     pub tenant: TenantId,
+    /// Set if the account limits only this client id. Its requests are charged to the tenant's account too.
+    client: Option<Client>,
     pub connections: Cell<u64>,
     /// Bytes published since the last view arrived.
     pub recent_bytes: Cell<u64>,
@@ -64,9 +81,10 @@ pub(super) struct Account {
 }
 
 impl Account {
-    pub fn new(tenant: TenantId) -> Self {
+    pub fn new(tenant: TenantId, client: Option<Client>) -> Self {
         Self {
             tenant,
+            client,
             ..Self::default()
         }
     }
@@ -83,11 +101,21 @@ impl Account {
     }
 
     pub fn quota(&self, quotas: &CoreQuotas, quota: Quota) -> Option<u64> {
-        self.read(quotas, |tenant| tenant.quotas.get(&quota).copied())
+        match &self.client {
+            None => self.read(quotas, |tenant| tenant.quotas.get(&quota).copied()),
+            Some(client) => quotas
+                .context
+                .image(|image| image.registry().client_quota(&client.scope, quota)),
+        }
     }
 
     pub fn limit(&self, quotas: &CoreQuotas, rate: Rate) -> Option<RateLimit> {
-        let limit = self.read(quotas, |tenant| quotas.view.borrow().limit(tenant, rate));
+        let limit = if self.client.is_some() {
+            let value = self.quota(quotas, rate.quota());
+            value.map(|value| RateLimit::new(rate, value, BURST_MS_DEFAULT))
+        } else {
+            self.read(quotas, |tenant| quotas.view.borrow().limit(tenant, rate))
+        };
         let state = &self.rates[rate as usize];
         if state.limit.replace(limit) != limit {
             state.bucket.borrow_mut().reset();
@@ -132,7 +160,10 @@ impl Account {
             let delay_ms = self.throttle_time_ms(rate);
             if must_fail || now >= deadline && delay_ms > 0 {
                 let view = quotas.view.borrow();
-                let used = view.cluster.get(self.tenant, rate.quota()).used;
+                let used = match self.client {
+                    None => view.cluster.get(self.tenant, rate.quota()).used,
+                    Some(_) => 0,
+                };
                 // The measured rate lags, but a throttled tenant is using its whole limit.
                 let used = used.max(self.quota(quotas, rate.quota()).unwrap_or(0));
                 return Err(self.throttled(quotas, rate.quota(), used, delay_ms.max(1)));
@@ -163,7 +194,9 @@ impl Account {
 
     /// Charges the CPU time that the tenant's tasks have used since the last call.
     pub fn charge_cpu(&self) {
-        self.spend(Rate::Cpu, (take_cpu_ns(self.tenant) + 500) / 1_000, 0);
+        if self.client.is_none() {
+            self.spend(Rate::Cpu, (take_cpu_ns(self.tenant) + 500) / 1_000, 0);
+        }
     }
 
     pub fn throttle_time_ms(&self, rate: Rate) -> u64 {
@@ -237,6 +270,7 @@ impl Account {
             limit: self.quota(quotas, quota).unwrap_or(0),
             used,
             retry_after_ms: u32::try_from(delay_ms).unwrap_or(u32::MAX),
+            is_per_client: self.client.is_some(),
         }))
     }
 
@@ -244,7 +278,7 @@ impl Account {
         self.usage.borrow_mut()[quota as usize].rejections += 1;
     }
 
-    /// Moves the usage to `table`. Returns whether the account was used recently.
+    /// Moves the usage to `table`. Returns whether the account is to be kept without a connection.
     pub fn collect(&self, quotas: &CoreQuotas, table: &mut UsageTable) -> bool {
         self.charge_cpu();
         let in_flight = self.in_flight.get() + self.waiting_to_start.len();
@@ -261,7 +295,12 @@ impl Account {
             return false;
         }
         for quota in Quota::ALL {
-            table.add(self.tenant, quota, usage[quota as usize]);
+            let mut usage = usage[quota as usize];
+            if self.client.is_some() {
+                // The tenant's account has counted the same tokens.
+                usage.used = 0;
+            }
+            table.add(self.tenant, quota, usage);
         }
         for (rate, state) in Rate::ALL.into_iter().zip(&self.rates) {
             if state.waiting.is_empty()
@@ -274,7 +313,8 @@ impl Account {
                     .settle(limit, clock::monotonic(), send);
             }
         }
-        true
+        // The broker's bucket now has the debt of a client id.
+        self.client.is_none()
     }
 
     fn count_delay(&self, quota: Quota, since: Monotonic) {
@@ -284,6 +324,7 @@ impl Account {
     }
 
     fn send(&self, quotas: &CoreQuotas, rate: Rate, request: TokenRequest) -> bool {
-        quotas.send(QuotaRequest::Tokens(self.tenant, rate, request))
+        let client = self.client.as_ref().map(|client| client.key);
+        quotas.send(QuotaRequest::Tokens(self.tenant, client, rate, request))
     }
 }

@@ -4,7 +4,7 @@
 //! concurrent requests cannot spend the same tokens. The difference is settled once the cost is known.
 
 use std::any::Any;
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::pin::Pin;
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,7 +18,7 @@ use corelog_runtime::channel::reply;
 use corelog_runtime::{blocking, clock, sleep};
 
 use super::CoreQuotas;
-use super::account::{Account, Wait};
+use super::account::{Account, Client, Wait};
 use crate::counters::AdmissionRejection;
 use crate::mesh::QuotaRequest;
 
@@ -79,6 +79,8 @@ impl RequestKind {
 pub struct Meter {
     quotas: Rc<CoreQuotas>,
     account: Rc<Account>,
+    /// The account of a Kafka connection's client id, once the cluster has client quotas.
+    client: OnceCell<Rc<Account>>,
     /// How, and until when, the latest request waits for tokens.
     wait: Cell<Wait>,
     /// Tokens that were acquired but not yet spent, by rate.
@@ -91,7 +93,8 @@ impl Meter {
     pub fn new(quotas: &Rc<CoreQuotas>, tenant: TenantId) -> Self {
         Self {
             quotas: Rc::clone(quotas),
-            account: quotas.account(tenant),
+            account: quotas.account(tenant, None),
+            client: OnceCell::new(),
             wait: Cell::new(Wait {
                 overflow: Overflow::Reject,
                 deadline: Monotonic(u64::MAX),
@@ -99,6 +102,19 @@ impl Meter {
             prepaid: Default::default(),
             allowance: Cell::new(Allowance::new(clock::monotonic())),
         }
+    }
+
+    /// Whether [`Self::set_client_id`] should precede the next request.
+    pub fn needs_client_id(&self) -> bool {
+        let context = &self.quotas.context;
+        self.client.get().is_none() && context.image(|image| image.registry().has_client_quotas())
+    }
+
+    /// Subjects all later requests to the quotas of this client id. Only the first call has an effect.
+    pub fn set_client_id(&self, id: &[u8]) {
+        let tenant = self.account.tenant;
+        self.client
+            .get_or_init(|| self.quotas.account(tenant, Some(Client::new(id))));
     }
 
     /// Counts the connection that owns `permit` for this tenant, unless it is counted already.
@@ -173,6 +189,9 @@ impl Meter {
         let prepayment = Prepayment(self, &[Rate::IngressBytes, Rate::IngressMessages]);
         if kind == RequestKind::Publish {
             self.admit_storage()?;
+            // A request must not hold the tokens of its tenant while it waits for those of its client id.
+            self.charge_client(Rate::IngressBytes, bytes, deadline)
+                .await?;
             self.prepay_publish(bytes, deadline).await?;
         }
         let deadline = match kind {
@@ -184,6 +203,30 @@ impl Meter {
             .start_request(&self.quotas, Wait { overflow, deadline })
             .await?;
         Ok(Some((RequestPermit(Rc::clone(account)), prepayment)))
+    }
+
+    /// Waits until the client id has paid its debt and `bytes`.
+    async fn charge_client(
+        &self,
+        rate: Rate,
+        bytes: u64,
+        deadline: Monotonic,
+    ) -> Result<(), Rejection> {
+        let Some(client) = self.client.get() else {
+            return Ok(());
+        };
+        let wait = Wait {
+            overflow: Overflow::Delay,
+            deadline,
+        };
+        let tokens = client.acquire(&self.quotas, rate, |_| bytes, wait).await?;
+        client.spend(rate, bytes, tokens);
+        Ok(())
+    }
+
+    /// The account of the tenant, and that of the client id if there is one.
+    fn accounts(&self) -> impl Iterator<Item = &Rc<Account>> {
+        [&self.account].into_iter().chain(self.client.get())
     }
 
     /// Waits until the CPU time of earlier requests is paid for. Even a rejection takes CPU time, so a
@@ -279,8 +322,10 @@ impl Meter {
 
     /// How long the client should pause after a request of this kind, in milliseconds.
     pub fn throttle_time_ms(&self, kind: RequestKind) -> u64 {
-        let rates = kind.rates().iter();
-        let delays = rates.map(|rate| self.account.throttle_time_ms(*rate));
+        let delays = self.accounts().flat_map(|account| {
+            let rates = kind.rates().iter();
+            rates.map(move |rate| account.throttle_time_ms(*rate))
+        });
         delays.max().unwrap_or(0)
     }
 
@@ -391,6 +436,9 @@ impl Meter {
         let account = &self.account;
         let wait = self.wait.get();
         let expected = &account.fetch_bytes;
+        // A client id pays for a response afterward, so its next fetch waits.
+        self.charge_client(RATE, 0, deadline.min(wait.deadline))
+            .await?;
         let mut pays_first = account.throttle_time_ms(RATE) > 0;
         loop {
             let _refund = Prepayment(self, &[RATE]);
@@ -403,8 +451,12 @@ impl Meter {
                 })?;
             }
             let limit = account.limit(&self.quotas, RATE);
-            let bytes_max =
-                limit.map_or(usize::MAX, |limit| limit.tokens_in(FETCH_MS_MAX) as usize);
+            let client = self.client.get();
+            let client_limit = client.and_then(|client| client.limit(&self.quotas, RATE));
+            let limits = limit.into_iter().chain(client_limit);
+            let bytes_max = limits
+                .map(|limit| limit.tokens_in(FETCH_MS_MAX) as usize)
+                .fold(usize::MAX, usize::min);
             // A fetch must not hold tokens while it waits for data.
             let (result, bytes) = read(bytes_max.max(1), !pays_first).await;
             let bytes = bytes as u64;
@@ -423,6 +475,9 @@ impl Meter {
                     .is_ok()
             {
                 self.spend(RATE, bytes);
+                if let Some(client) = client {
+                    client.spend(RATE, bytes, 0);
+                }
                 return Ok(result);
             }
             pays_first = true;

@@ -4,6 +4,7 @@
 //! Invariants:
 //! 1. A request is charged on the core that serves its connection, and not again after forwarding.
 //! 2. A request that is within its quotas neither allocates nor waits, once its core holds tokens.
+//! 3. A connection has at most one client account, which is dropped at the first collection after its last connection.
 
 mod wait_queue;
 mod account;
@@ -16,19 +17,22 @@ use std::sync::Arc;
 
 use corelog_engine::effect::Event;
 use corelog_engine::ids::TenantId;
-use corelog_engine::quota::{QuotaView, UsageTable};
+use corelog_engine::quota::{ClientKey, QuotaView, UsageTable};
 use corelog_engine::tenant::Quota;
 
-use self::account::Account;
+use self::account::{Account, Client};
 use crate::core_context::CoreContext;
 use crate::mesh::{QuotaRequest, QuotaUpdate, ToSupport};
 
 pub use self::meter::{ConnectionPermit, Meter, Prepayment, RequestKind, RequestPermit};
 
-/// The accounts of the tenants that have recently used this core.
+/// A tenant, or one of its client ids.
+type AccountKey = (TenantId, Option<ClientKey>);
+
+/// The accounts of the tenants and client ids that have recently used this core.
 pub struct CoreQuotas {
     context: Rc<CoreContext>,
-    accounts: RefCell<BTreeMap<TenantId, Rc<Account>>>,
+    accounts: RefCell<BTreeMap<AccountKey, Rc<Account>>>,
     view: RefCell<Arc<QuotaView>>,
     /// This core's part of the amounts in the view.
     reported: RefCell<UsageTable>,
@@ -52,7 +56,12 @@ impl CoreQuotas {
     /// Applies a message from the support thread, and passes what the engine must know of it to `step`.
     pub fn update(&self, update: QuotaUpdate, mut step: impl FnMut(Event)) {
         match update {
-            QuotaUpdate::Grant(tenant, rate, grant) => self.account(tenant).on_grant(rate, grant),
+            QuotaUpdate::Grant(tenant, client, rate, grant) => {
+                // The account may have been dropped since its request.
+                if let Some(account) = self.accounts.borrow().get(&(tenant, client)) {
+                    account.on_grant(rate, grant);
+                }
+            }
             QuotaUpdate::View(view, reported) => {
                 self.view.replace(Arc::clone(&view));
                 self.reported.replace(reported);
@@ -86,10 +95,11 @@ impl CoreQuotas {
         total.saturating_sub(self.reported.borrow().get(tenant, quota).used)
     }
 
-    fn account(&self, tenant: TenantId) -> Rc<Account> {
+    fn account(&self, tenant: TenantId, client: Option<Client>) -> Rc<Account> {
         let mut accounts = self.accounts.borrow_mut();
-        let create = || Rc::new(Account::new(tenant));
-        Rc::clone(accounts.entry(tenant).or_insert_with(create))
+        let key = (tenant, client.as_ref().map(|client| client.key));
+        let create = || Rc::new(Account::new(tenant, client));
+        Rc::clone(accounts.entry(key).or_insert_with(create))
     }
 
     /// Sends a request to the support thread. Returns false if its inbox is full or closed.

@@ -23,7 +23,9 @@ use corelog_net::http::reset::validate_reset;
 use corelog_net::http::search::validate_search;
 use corelog_net::http::share::{validate_ack, validate_extend, validate_nack};
 use corelog_net::http::single_message::MessageFormat;
-use corelog_net::http::tenants::{validate_new_tenant, validate_quotas, validate_tenant_change};
+use corelog_net::http::tenants::{
+    validate_new_tenant, validate_quota_rule, validate_quotas, validate_tenant_change,
+};
 use corelog_net::http::topics::{ChangeTopicRequest, CreateTopicRequest, expected_tag};
 use corelog_net::http::trace::validate_trace;
 use corelog_net::http::transactions::validate_transaction;
@@ -249,6 +251,7 @@ fn registry_change(body: &[u8]) {
     check_rejection(&parse_body(body).and_then(|body| validate_new_tenant(&body)));
     check_rejection(&parse_body(body).and_then(|body| validate_tenant_change(&body)));
     check_rejection(&parse_body(body).and_then(|body| validate_quotas(&body)));
+    check_rejection(&parse_body(body).and_then(validate_quota_rule));
     check_rejection(&parse_body::<ChangeGroupSettingsRequest>(body));
     check_rejection(&parse_body::<StoreCheckRequest>(body));
     check_rejection(&parse_body::<StoreRestoreRequest>(body));

@@ -12,11 +12,14 @@ use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_harness::access::Access;
 use corelog_harness::{http, kafka, wait};
 use corelog_node::AutoOr;
+use corelog_steps::message;
 use corelog_steps::security::{OPERATOR, batch};
 use corelog_wire::{
-    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, CreatableTopic, CreateTopicsRequest,
-    ErrorCode, FetchPartition, FetchRequest, FetchTopic, HeartbeatRequest, JoinGroupRequest,
-    MetadataRequest, PartitionProduceData, ProduceRequest, TopicProduceData,
+    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, AlterClientQuotasRequest, CreatableTopic,
+    CreateTopicsRequest, DescribeClientQuotasRequest, ErrorCode, FetchPartition, FetchRequest,
+    FetchTopic, HeartbeatRequest, JoinGroupRequest, MetadataRequest, PartitionProduceData,
+    ProduceRequest, QuotaAlteration, QuotaEntity, QuotaFilter, QuotaOperation, TopicProduceData,
+    WireString,
 };
 use serde_json::{Value, json};
 
@@ -758,4 +761,184 @@ fn disk_pressure_restricts_low_priority_and_over_quota_tenants_first() {
     let result = low.kafka(0).produce(TOPIC, 0, batch(1, 1)).unwrap();
     assert_eq!(result.error_code, ErrorCode::NOT_ENOUGH_REPLICAS);
     assert_eq!(normal.publish(0, 1_000).status, 200);
+}
+
+/// Sets a quota as Kafka's tools do. A `name` of `None` is the default entity, and a `limit` of `None` removes it.
+#[track_caller]
+fn alter_entity(
+    secured: &Secured,
+    (entity_type, name): (&str, Option<&str>),
+    key: &str,
+    limit: Option<f64>,
+) {
+    let entity = message!(QuotaEntity {
+        entity_type: entity_type,
+        entity_name: name.map(WireString::from)
+    });
+    let operation = message!(QuotaOperation {
+        key: key,
+        value_bits: limit.unwrap_or(0.0).to_bits().cast_signed(),
+        remove: limit.is_none()
+    });
+    let entry = message!(QuotaAlteration {
+        entity: [entity],
+        ops: [operation]
+    });
+    let request = message!(AlterClientQuotasRequest { entries: [entry] });
+    let mut operator = secured.kafka(0, &secured.user(OPERATOR));
+    let response = operator.request(&request, 1).unwrap();
+    assert_eq!(response.entries[0].error_code, ErrorCode::NONE);
+}
+
+/// The entities that match a filter of one component, or all without one.
+fn described_entities(secured: &Secured, user: &str, filter: Option<(&str, i8)>) -> Vec<String> {
+    let components = filter.map(|(entity_type, match_type)| {
+        message!(QuotaFilter {
+            entity_type: entity_type,
+            match_type: match_type,
+            match_name: None::<WireString>
+        })
+    });
+    let request = message!(DescribeClientQuotasRequest {
+        components: Vec::from_iter(components)
+    });
+    let response = secured.kafka(0, &secured.user(user)).request(&request, 1);
+    let entries = response.unwrap().entries.unwrap();
+    let entities = entries.iter().map(|entry| &entry.entity[0]);
+    let format = |entity: &QuotaEntity| {
+        format!(
+            "{}={}",
+            entity.entity_type,
+            entity.entity_name.as_deref().unwrap_or("*")
+        )
+    };
+    entities.map(format).collect()
+}
+
+#[test]
+fn default_quota_limits_each_tenant_without_its_own() {
+    let secured = Setup::zones().start();
+    let plain = Tenant::new(&secured, "plain", json!({}));
+    let large = Tenant::new(&secured, "large", json!({"ingress_bytes_per_s": 1 << 30}));
+    alter_entity(
+        &secured,
+        ("user", None),
+        "producer_byte_rate",
+        Some(1_000.0),
+    );
+    secured.wait_everywhere("plain", "/v1/tenants/plain/quotas", |quotas| {
+        quotas["ingress_bytes_per_s"] == 1_000
+    });
+    for broker in 0..3 {
+        let rejected = wait::for_value("a publish is throttled", || {
+            Some(plain.publish(broker, 100_000)).filter(|response| response.status == 429)
+        });
+        assert_names_quota(&rejected, 429, "ingress_bytes_per_s", 1_000);
+        assert_ne!(large.publish(broker, 100_000).status, 429);
+    }
+    assert_eq!(
+        described_entities(&secured, OPERATOR, None),
+        ["user=large", "user=*"]
+    );
+    assert_eq!(
+        described_entities(&secured, OPERATOR, Some(("user", 1))),
+        ["user=*"]
+    );
+
+    let removal = json!({"scope": "tenants", "quotas": {"ingress_bytes_per_s": null}});
+    assert_eq!(
+        secured.change("PATCH", "/v1/quota-rules", &removal),
+        json!({"rules": []})
+    );
+    wait::until("a publish passes", || {
+        plain.publish(0, 100_000).status == 200
+    });
+}
+
+#[test]
+fn client_quotas_hold_for_each_client_id_of_each_tenant() {
+    let secured = Setup::standalone().start();
+    let shop = Tenant::new(&secured, "shop", json!({}));
+    let bank = Tenant::new(&secured, "bank", json!({}));
+    let connect = |tenant: &Tenant<'_>, client_id: &str| {
+        let mut kafka = tenant.kafka(0);
+        kafka.client_id = client_id.into();
+        kafka
+    };
+    let mut open = connect(&shop, "job");
+    assert_eq!(produce(&mut open, 0, batch(1, 10)), 0);
+    alter_entity(
+        &secured,
+        ("client-id", Some("job")),
+        "producer_byte_rate",
+        Some(1_000.0),
+    );
+    for key in ["producer_byte_rate", "consumer_byte_rate"] {
+        alter_entity(&secured, ("client-id", None), key, Some(200_000.0));
+    }
+    let clients = Some(("client-id", 2));
+    assert_eq!(
+        described_entities(&secured, OPERATOR, clients),
+        ["client-id=*", "client-id=job"]
+    );
+    assert_eq!(
+        described_entities(&secured, "shop", clients),
+        ["client-id=*"]
+    );
+
+    // The debt of an open connection also holds back a new one, and no other client.
+    assert!(produce(&mut open, 1, batch(1, 500_000)) > 0);
+    let mut second = connect(&shop, "job");
+    heartbeat(&mut second);
+    let rejected = second.produce(TOPIC, 0, batch(1, 5_000)).unwrap();
+    assert_eq!(rejected.error_code, ErrorCode::NOT_ENOUGH_REPLICAS);
+    let message = rejected.error_message.unwrap();
+    assert!(
+        message.contains("client quota ingress_bytes_per_s exceeded: the limit is 1000 "),
+        "{message}"
+    );
+    assert_eq!(produce(&mut connect(&shop, "other"), 0, batch(1, 10)), 0);
+    assert_eq!(produce(&mut connect(&bank, "job"), 0, batch(1, 10)), 0);
+    shop.wait_for_usage("ingress_bytes_per_s", "throttled_ms", |throttled_ms| {
+        throttled_ms > 0
+    });
+    alter_entity(
+        &secured,
+        ("client-id", Some("job")),
+        "producer_byte_rate",
+        Some(1e9),
+    );
+    heartbeat(&mut second);
+    produce(&mut second, 0, batch(1, 10));
+
+    let long_id = "x".repeat(1_000);
+    assert_limited(50 * 20_000, 200_000, || {
+        for _ in 0..50 {
+            produce(&mut connect(&shop, &long_id), 2, batch(1, 20_000));
+        }
+    });
+    let mut consumer = connect(&shop, "reader");
+    assert_limited(1_000_000, 200_000, || {
+        let mut total = 0;
+        wait::until("the consumer has its records", || {
+            let partition = message!(FetchPartition {
+                partition: 2,
+                partition_max_bytes: 1 << 20
+            });
+            let topic = message!(FetchTopic {
+                topic: TOPIC,
+                partitions: [partition]
+            });
+            let request = message!(FetchRequest {
+                max_bytes: 1 << 20,
+                topics: [topic]
+            });
+            for topic in consumer.request(&request, 11).unwrap().responses {
+                let bytes = topic.partitions[0].records.bytes_len();
+                assert!(bytes <= 50_000, "{bytes}");
+                total += bytes;
+            }
+            total >= 1_000_000
+        });
+    });
 }

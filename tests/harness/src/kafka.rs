@@ -27,6 +27,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Connection {
     stream: Stream,
     correlation_id: i32,
+    /// The client id of later requests.
+    pub client_id: String,
     /// Whether to shut down the write side after sending the next request.
     half_close: bool,
 }
@@ -62,6 +64,7 @@ impl Connection {
         let mut connection = Self {
             stream: Stream::connect(address, access)?,
             correlation_id: 0,
+            client_id: "corelog-tests".into(),
             half_close: false,
         };
         connection.set_read_timeout(RESPONSE_TIMEOUT)?;
@@ -121,7 +124,7 @@ impl Connection {
     /// Fails on a connection error.
     pub fn send<R: Request>(&mut self, request: &R, version: i16) -> io::Result<()> {
         self.correlation_id += 1;
-        let client_id = Some("corelog-tests".into());
+        let client_id = Some(self.client_id.as_str().into());
         let frame = encode_request(self.correlation_id, client_id, version, request)
             .map_err(|error| invalid(error.to_string()))?;
         self.stream.write_all(&frame.into_bytes())

@@ -245,6 +245,15 @@ fn commands_manage_tenants_users_acls_and_quotas() {
         shell.run("corelog quota unset shop --all"),
         "tenant shop has no quotas\n"
     );
+    shell.run("corelog quota rule set --client-id job --egress-bytes-per-s 1MB");
+    assert_eq!(
+        shell.json("corelog quota rule list")[0]["rules"],
+        json!([{ "scope": "clients", "client_id": "job", "quotas": { "egress_bytes_per_s": 1_000_000 } }])
+    );
+    assert_eq!(
+        shell.run("corelog quota rule unset --client-id job egress-bytes-per-s"),
+        "no quota rules\n"
+    );
 
     assert_eq!(shell.json("corelog acl list --tenant shop").len(), 3);
     assert_eq!(

@@ -25,6 +25,7 @@ impl Rejection {
             limit,
             used,
             retry_after_ms: 0,
+            is_per_client: false,
         }))
     }
 
@@ -243,7 +244,7 @@ impl fmt::Display for StaleGeneration {
     }
 }
 
-/// A quota that a tenant has reached.
+/// A quota that a tenant or one of its clients has reached.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct QuotaUse {
     /// The quota.
@@ -258,6 +259,9 @@ pub struct QuotaUse {
     /// The time until a rate quota admits requests again, or zero for an amount.
     #[n(3)]
     pub retry_after_ms: u32,
+    /// Whether the quota is that of a client id on one broker.
+    #[cbor(n(4), skip_if = "crate::encoding::is_false")]
+    pub is_per_client: bool,
 }
 
 impl fmt::Display for QuotaUse {
@@ -265,9 +269,14 @@ impl fmt::Display for QuotaUse {
         let name = self.quota.name();
         let limit = self.limit;
         let used = self.used;
+        let owner = if self.is_per_client {
+            "client"
+        } else {
+            "tenant"
+        };
         write!(
             f,
-            "tenant quota {name} exceeded: the limit is {limit} and the usage is {used}; "
+            "{owner} quota {name} exceeded: the limit is {limit} and the usage is {used}; "
         )?;
         match self.retry_after_ms {
             0 => f.write_str("reduce the usage or raise the quota"),

@@ -1,7 +1,6 @@
 //! Changes to the registry, as stored in metadata records. A change contains only the fields that it
 //! modifies, so concurrent changes to different fields do not overwrite each other.
 
-use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
 
@@ -10,14 +9,16 @@ use corelog_base::ids::{CredentialVersion, TenantId};
 use minicbor::{Decode, Encode};
 
 use super::limits::{ACLS_PER_CHANGE_MAX, ACLS_PER_TENANT_MAX, NAME_BYTES_MAX};
+use super::quota::change_quotas;
 use super::{
-    Acl, DecoyKey, Principal, Priority, Quota, Role, ScramCredential, ScramMechanism, Tenant, User,
+    Acl, DecoyKey, Principal, Priority, QuotaChanges, QuotaScope, Role, ScramCredential,
+    ScramMechanism, Tenant, User,
 };
 
 /// The user that [`RegistryChange::CreateInitialOperator`] creates.
 pub const INITIAL_OPERATOR: &str = "admin";
 
-/// An atomic change to one tenant, its users or its ACLs.
+/// An atomic change to one tenant, its users or its ACLs, or to one quota rule.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[allow(missing_docs, reason = "the variants explain their fields")]
 pub enum RegistryChange {
@@ -98,6 +99,14 @@ pub enum RegistryChange {
     /// Stores the key. Has no effect if the registry has one.
     #[n(9)]
     InitializeDecoyKey(#[n(0)] DecoyKey),
+    /// Changes the quota rule of a scope. A rule exists while it has a quota.
+    #[n(10)]
+    AlterQuotaRule {
+        #[n(0)]
+        scope: QuotaScope,
+        #[n(1)]
+        quotas: QuotaChanges,
+    },
 }
 
 impl RegistryChange {
@@ -157,9 +166,9 @@ pub struct TenantPatch {
     /// The pool. The empty string selects the brokers without a pool.
     #[n(2)]
     pub pool: Option<String>,
-    /// The quotas to change. `None` removes a limit.
+    /// The changes to the tenant's own quotas.
     #[n(3)]
-    pub quotas: BTreeMap<Quota, Option<u64>>,
+    pub quotas: QuotaChanges,
 }
 
 impl TenantPatch {
@@ -169,12 +178,7 @@ impl TenantPatch {
         if let Some(pool) = &self.pool {
             tenant.pool = (!pool.is_empty()).then(|| pool.clone());
         }
-        for (quota, limit) in &self.quotas {
-            match limit {
-                Some(limit) => tenant.quotas.insert(*quota, *limit),
-                None => tenant.quotas.remove(quota),
-            };
-        }
+        change_quotas(&mut tenant.own_quotas, &self.quotas);
     }
 }
 

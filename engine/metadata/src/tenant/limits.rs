@@ -33,6 +33,12 @@ pub const ACL_FILTERS_MAX: usize = 256;
 /// Longest resource name or prefix in an ACL, in bytes.
 pub const ACL_RESOURCE_BYTES_MAX: usize = 255;
 
+/// Maximum quota rules per cluster.
+pub const QUOTA_RULES_MAX: usize = 1_000;
+
+/// Longest client id in a quota rule, in bytes.
+pub const CLIENT_ID_BYTES_MAX: usize = 255;
+
 /// Valid weights of a tenant.
 pub const WEIGHTS: RangeInclusive<u32> = 1..=1_000;
 

@@ -22,7 +22,7 @@ pub use self::action::{
 pub use self::authorizer::operation_bits;
 pub use self::authorizer::{AccessPolicy, Authorizer};
 pub use self::change::{Author, INITIAL_OPERATOR, RegistryChange, TenantPatch, UserPatch};
-pub use self::quota::Quotas;
+pub use self::quota::{QuotaChanges, QuotaScope, Quotas};
 pub use self::registry::{Priority, Registry, Tenant};
 pub use self::user::{DecoyKey, Principal, ScramCredential, ScramMechanism, User, UserDescription};
 pub use self::validation::check_name;

@@ -8,6 +8,7 @@
 //! 3. Every count and length is within [`super::limits`].
 //! 4. Once an operator exists, one always does. The same holds for an operator with a password.
 //! 5. A change is applied only while its author has the right to make it.
+//! 6. The quotas of a tenant are those of the rule for [`QuotaScope::Tenants`], overridden by its own.
 
 mod preconditions;
 mod updates;
@@ -19,8 +20,12 @@ use corelog_base::encoding::{bounded, bounded_map};
 use corelog_base::ids::{CredentialVersion, TenantId};
 use minicbor::{Decode, Encode};
 
-use super::limits::{ACLS_PER_TENANT_MAX, TENANTS_MAX, USERS_MAX};
-use super::{Acl, DEFAULT_TENANT, DecoyKey, Principal, Quotas, Role, User, UserDescription};
+use super::limits::{ACLS_PER_TENANT_MAX, QUOTA_RULES_MAX, TENANTS_MAX, USERS_MAX};
+use super::quota::change_quotas;
+use super::{
+    Acl, DEFAULT_TENANT, DecoyKey, Principal, Quota, QuotaChanges, QuotaScope, Quotas, Role, User,
+    UserDescription,
+};
 
 /// How early disk pressure restricts a tenant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
@@ -52,12 +57,15 @@ pub struct Tenant {
     /// The pool of brokers that hosts the tenant's replicas, or `None` for brokers without a pool.
     #[n(4)]
     pub pool: Option<String>,
-    /// The limits.
+    /// The limits that were set for this tenant.
     #[n(5)]
-    pub quotas: Quotas,
+    pub own_quotas: Quotas,
     /// The access rules.
     #[cbor(n(6), decode_with = "bounded::<ACLS_PER_TENANT_MAX, _, _>")]
     pub acls: BTreeSet<Acl>,
+    /// The limits that apply (invariant 6).
+    #[cbor(skip)]
+    pub quotas: Quotas,
 }
 
 impl Tenant {
@@ -69,9 +77,16 @@ impl Tenant {
             weight: 1,
             priority: Priority::Normal,
             pool: None,
-            quotas: Quotas::new(),
+            own_quotas: Quotas::new(),
             acls: BTreeSet::new(),
+            quotas: Quotas::new(),
         }
+    }
+
+    /// Establishes invariant 6.
+    fn derive_quotas(&mut self, rules: &BTreeMap<QuotaScope, Quotas>) {
+        self.quotas = rules.get(&QuotaScope::Tenants).cloned().unwrap_or_default();
+        self.quotas.extend(&self.own_quotas);
     }
 }
 
@@ -90,6 +105,12 @@ pub struct Registry {
     last_version: CredentialVersion,
     #[n(4)]
     decoy_key: Option<DecoyKey>,
+    #[cbor(
+        n(5),
+        skip_if = "BTreeMap::is_empty",
+        decode_with = "bounded_map::<QUOTA_RULES_MAX, _, _, _>"
+    )]
+    quota_rules: BTreeMap<QuotaScope, Quotas>,
     #[cbor(skip)]
     by_name: BTreeMap<String, TenantId>,
     /// The user names of each tenant that has users.
@@ -107,6 +128,7 @@ impl Default for Registry {
             last_tenant: id,
             last_version: CredentialVersion::ZERO,
             decoy_key: None,
+            quota_rules: BTreeMap::new(),
             members: BTreeMap::new(),
         }
     }
@@ -126,6 +148,30 @@ impl Registry {
     /// All tenants, ordered by id.
     pub fn tenants(&self) -> impl Iterator<Item = &Tenant> {
         self.tenants.values()
+    }
+
+    /// The quota rules. None is empty.
+    pub fn quota_rules(&self) -> &BTreeMap<QuotaScope, Quotas> {
+        &self.quota_rules
+    }
+
+    /// Whether a rule limits any client id.
+    pub fn has_client_quotas(&self) -> bool {
+        let mut scopes = self.quota_rules.keys();
+        scopes.any(|scope| *scope != QuotaScope::Tenants)
+    }
+
+    /// The limit that applies to the client id of a [`QuotaScope::Client`].
+    pub fn client_quota(&self, client: &QuotaScope, quota: Quota) -> Option<u64> {
+        let limit = |scope: &QuotaScope| self.quota_rules.get(scope)?.get(&quota).copied();
+        limit(client).or_else(|| limit(&QuotaScope::Clients))
+    }
+
+    /// The quotas of a rule after `changes`.
+    fn changed_rule(&self, scope: &QuotaScope, changes: &QuotaChanges) -> Quotas {
+        let mut quotas = self.quota_rules.get(scope).cloned().unwrap_or_default();
+        change_quotas(&mut quotas, changes);
+        quotas
     }
 
     /// The user with this name.

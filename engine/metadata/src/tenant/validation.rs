@@ -12,6 +12,7 @@ use corelog_base::ids::TenantId;
 use corelog_base::rejection::{DetailedRejection, Rejection};
 
 use super::limits::*;
+use super::quota::validate_quotas;
 use super::{Acl, INITIAL_OPERATOR, ResourceType, Role, ScramCredential, ScramMechanism, Tenant};
 
 pub(super) fn invalid(detail: String) -> DetailedRejection {
@@ -30,8 +31,7 @@ impl Tenant {
         if let Some(pool) = &self.pool {
             check_name("pool", pool, "._-")?;
         }
-        let mut quotas = self.quotas.iter();
-        quotas.try_for_each(|(quota, limit)| check_range(quota.name(), *limit, quota.range()))
+        validate_quotas(&self.own_quotas)
     }
 }
 

@@ -22,7 +22,7 @@ use crate::metadata::{
     TopicTag,
 };
 use crate::share::{Subscription, SubscriptionKind};
-use crate::tenant::{Quota, RegistryChange, Role};
+use crate::tenant::{Quota, QuotaScope, RegistryChange, Role};
 
 /// Uses few distinct ids, so that records often refer to the same entities.
 fn id() -> impl Strategy<Value = [u8; 16]> {
@@ -223,7 +223,7 @@ fn registry_change() -> impl Strategy<Value = RegistryChange> {
         role,
         proptest::option::of(0_u64..9),
     );
-    (0..12, values).prop_map(|(kind, (tenant, name, role, limit))| match kind {
+    (0..14, values).prop_map(|(kind, (tenant, name, role, limit))| match kind {
         0 => create_tenant(&name),
         1 => set_quota(tenant, Quota::Partitions, limit),
         2 => RegistryChange::DeleteTenant { tenant },
@@ -237,6 +237,8 @@ fn registry_change() -> impl Strategy<Value = RegistryChange> {
             acls: vec![acl(&name, "a")],
         },
         9 => initial_operator(),
+        10 => set_rule(QuotaScope::Tenants, Quota::Partitions, limit),
+        11 => set_rule(QuotaScope::Client(name), Quota::EgressBytesPerS, limit),
         _ => create_user(tenant, &name, role),
     })
 }

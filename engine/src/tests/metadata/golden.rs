@@ -12,7 +12,8 @@ use crate::metadata::recovery::RecoveryRequest;
 use crate::metadata::*;
 use crate::share::{RedriveId, RedriveState, Subscription, SubscriptionKind};
 use crate::tenant::{
-    Author, DecoyKey, Priority, Quota, RegistryChange, Role, ScramMechanism, TenantPatch,
+    Author, DecoyKey, Priority, Quota, QuotaScope, RegistryChange, Role, ScramMechanism,
+    TenantPatch,
 };
 use crate::time::Wall;
 
@@ -229,6 +230,14 @@ fn tenant_records() -> (Vec<MetadataRecord>, Image) {
         },
     ));
     records.push(RegistryChange::InitializeDecoyKey(DecoyKey([9; 16])).into());
+    let scopes = [
+        QuotaScope::Tenants,
+        QuotaScope::Clients,
+        QuotaScope::Client("job".into()),
+    ];
+    records.extend(
+        scopes.map(|scope| MetadataRecord::from(set_rule(scope, Quota::EgressBytesPerS, Some(7)))),
+    );
     (records, image)
 }
 

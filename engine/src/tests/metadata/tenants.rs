@@ -15,9 +15,9 @@ use crate::quota::{BrokerQuotas, UsageTable};
 use crate::rejection::Rejection;
 use crate::tenant::limits::*;
 use crate::tenant::{
-    Acl, AclFilter, AclOperation, Author, PatternFilter, PatternType, Permission, Quota, Registry,
-    RegistryChange as Change, ResourceType, Role, ScramCredential, ScramMechanism, Tenant,
-    TenantPatch, User, UserPatch,
+    Acl, AclFilter, AclOperation, Author, PatternFilter, PatternType, Permission, Quota,
+    QuotaScope, Registry, RegistryChange as Change, ResourceType, Role, ScramCredential,
+    ScramMechanism, Tenant, TenantPatch, User, UserPatch,
 };
 use crate::time::{Monotonic, Wall};
 
@@ -60,6 +60,11 @@ pub(super) fn set_quota(tenant: TenantId, quota: Quota, limit: Option<u64>) -> C
         ..TenantPatch::default()
     };
     Change::AlterTenant { tenant, patch }
+}
+
+pub(super) fn set_rule(scope: QuotaScope, quota: Quota, limit: Option<u64>) -> Change {
+    let quotas = [(quota, limit)].into();
+    Change::AlterQuotaRule { scope, quotas }
 }
 
 pub(crate) fn create_user(tenant: TenantId, name: &str, role: Role) -> Change {
@@ -405,6 +410,60 @@ fn tenant_at_its_limits_does_not_affect_others() {
     let error = plan(&image, &topic, &mut sequential_ids()).unwrap_err();
     assert!(error.detail.contains("3999 bytes"), "{error}");
     assert_eq!(Image::decode_snapshot(&image.encode_snapshot()), Ok(image));
+}
+
+#[test]
+fn tenants_without_their_own_limit_follow_the_rule() {
+    let mut image = fixture();
+    let quota = Quota::Partitions;
+    let limits = |image: &Image| {
+        let tenants = image.registry().tenants();
+        Vec::from_iter(tenants.map(|tenant| tenant.quotas.get(&quota).copied()))
+    };
+    let rule = |limit| set_rule(QuotaScope::Tenants, quota, limit);
+    assert_eq!(attempt(&image, "dana", rule(Some(2))), DENIED);
+    apply(&mut image, set_quota(SHOP, quota, Some(5))).unwrap();
+    apply(&mut image, rule(Some(2))).unwrap();
+    apply(&mut image, create_tenant("bank")).unwrap();
+    assert_eq!(limits(&image), [Some(2), Some(5), Some(2)]);
+    let restored = Image::decode_snapshot(&image.encode_snapshot());
+    assert_eq!(restored.as_ref(), Ok(&image));
+
+    apply(&mut image, set_quota(SHOP, quota, None)).unwrap();
+    assert_eq!(limits(&image), [Some(2); 3]);
+    apply(&mut image, rule(None)).unwrap();
+    assert_eq!(limits(&image), [None; 3]);
+    assert!(image.registry().quota_rules().is_empty());
+}
+
+#[test]
+fn client_rules_are_bounded_and_hold_only_byte_rates() {
+    let mut image = fixture();
+    let rate = Quota::EgressBytesPerS;
+    let client = |id: &str| QuotaScope::Client(id.into());
+    for invalid in [
+        set_rule(QuotaScope::Clients, Quota::RequestCpuPercent, Some(1)),
+        set_rule(client("a"), rate, Some(0)),
+        set_rule(client(""), rate, Some(1)),
+        set_rule(client(&"a".repeat(CLIENT_ID_BYTES_MAX + 1)), rate, Some(1)),
+    ] {
+        assert_eq!(apply(&mut image, invalid), Err(Rejection::InvalidRequest));
+    }
+    apply(&mut image, set_rule(QuotaScope::Clients, rate, Some(1))).unwrap();
+    for id in 1..QUOTA_RULES_MAX {
+        apply(
+            &mut image,
+            set_rule(client(&format!("{id}")), rate, Some(2)),
+        )
+        .unwrap();
+    }
+    assert_eq!(
+        apply(&mut image, set_rule(client("new"), rate, Some(2))),
+        Err(Rejection::MetadataLimitReached)
+    );
+    apply(&mut image, set_rule(client("1"), rate, Some(3))).unwrap();
+    let limit = |id| image.registry().client_quota(&client(id), rate);
+    assert_eq!(["1", "2", "new"].map(limit), [Some(3), Some(2), Some(1)]);
 }
 
 #[test]

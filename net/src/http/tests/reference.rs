@@ -19,7 +19,9 @@ use super::super::redrives::{validate_correction, validate_redrive};
 use super::super::reset::validate_reset;
 use super::super::search::validate_search;
 use super::super::share::{validate_ack, validate_extend, validate_nack, validate_return};
-use super::super::tenants::{validate_new_tenant, validate_quotas, validate_tenant_change};
+use super::super::tenants::{
+    validate_new_tenant, validate_quota_rule, validate_quotas, validate_tenant_change,
+};
 use super::super::topics::{ChangeTopicRequest, CreateTopicRequest};
 use super::super::trace::validate_trace;
 use super::super::transactions::validate_transaction;
@@ -112,6 +114,7 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
         Route::CreateTenant => validate_new_tenant(&parse_body(body)?).map(drop),
         Route::ChangeTenant { .. } => validate_tenant_change(&parse_body(body)?).map(drop),
         Route::ChangeQuotas { .. } => validate_quotas(&parse_body(body)?).map(drop),
+        Route::ChangeQuotaRule => validate_quota_rule(parse_body(body)?).map(drop),
         Route::CreateAcls { .. } => parse_body(body).map(requested_acls).map(drop),
         Route::DeleteAcls { .. } => parse_body(body).map(requested_filters).map(drop),
         Route::CreateUser => parse_body::<CreateUserRequest>(body).map(drop),

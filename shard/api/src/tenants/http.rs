@@ -2,12 +2,12 @@
 
 pub mod users;
 
-use corelog_api::tenants::CreateTenantRequest;
+use corelog_api::tenants::{CreateTenantRequest, QuotaRules};
 use corelog_engine::tenant::{Acl, AclFilter};
 use corelog_net::http::acls::{acls_response, requested_acls, requested_filters};
 use corelog_net::http::tenants::{
-    describe_tenant_response, list_tenants_response, tenant_view, validate_new_tenant,
-    validate_quotas, validate_tenant_change,
+    describe_tenant_response, list_tenants_response, quota_rule_view, tenant_view,
+    validate_new_tenant, validate_quota_rule, validate_quotas, validate_tenant_change,
 };
 use corelog_net::http::{HttpResponse, Page, Problem};
 
@@ -88,6 +88,23 @@ pub(crate) async fn change_quotas(
         .alter(tenant, patch, false)
         .await?;
     describe_quotas(context, tenant).await
+}
+
+pub(crate) async fn describe_quota_rules(
+    context: &RequestContext,
+) -> Result<HttpResponse, Problem> {
+    let rules = context.service.tenants().quota_rules(quota_rule_view)?;
+    Ok(HttpResponse::json(200, &QuotaRules { rules }))
+}
+
+pub(crate) async fn change_quota_rule(
+    context: &mut RequestContext,
+) -> Result<HttpResponse, Problem> {
+    let body = context.read_json().await?;
+    let (scope, quotas) = validate_quota_rule(body.parse()?)?;
+    let tenants = context.service.tenants();
+    tenants.alter_quota_rule(scope, quotas, false).await?;
+    describe_quota_rules(context).await
 }
 
 pub(crate) async fn list_acls(

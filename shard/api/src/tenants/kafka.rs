@@ -4,7 +4,8 @@
 //! authorizes each operation again.
 
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::tenant::{Action, TenantAccess};
+use corelog_engine::tenant::{Action, TenantAccess, TenantPatch};
+use corelog_net::kafka::client_quotas::Target;
 use corelog_net::kafka::{
     acls, client_quotas, error_code_and_message, reject_duplicates, scram_credentials,
 };
@@ -150,17 +151,20 @@ pub(crate) async fn alter_credentials(
     response
 }
 
-/// DescribeClientQuotas: the quotas of the client's tenant, or of all tenants for an operator.
+/// DescribeClientQuotas: the quotas of the client's tenant, or of all tenants for an operator, and the quota rules.
 pub(crate) async fn describe_quotas(
     call: &Call,
     request: DescribeClientQuotasRequest,
 ) -> DescribeClientQuotasResponse {
-    let entries = call
-        .service
-        .tenants()
-        .list(|tenant| client_quotas::entry(&request, tenant));
-    let entries =
-        entries.and_then(|entries| client_quotas::check_filter(&request).map(|()| entries));
+    let tenants = call.service.tenants();
+    let entries = tenants.list(|tenant| client_quotas::tenant_entry(&request, tenant));
+    let entries = entries.and_then(|mut entries| {
+        client_quotas::check_filter(&request)?;
+        let rules =
+            tenants.quota_rules(|scope, quotas| client_quotas::rule_entry(&request, scope, quotas));
+        entries.extend(rules?);
+        Ok(entries)
+    });
     let (error_code, error_message) = error_code_and_message(&entries);
     DescribeClientQuotasResponse {
         error_code,
@@ -172,7 +176,7 @@ pub(crate) async fn describe_quotas(
     }
 }
 
-/// AlterClientQuotas: one metadata change per tenant.
+/// AlterClientQuotas: one metadata change per entry.
 pub(crate) async fn alter_quotas(
     call: &Call,
     request: AlterClientQuotasRequest,
@@ -186,16 +190,22 @@ pub(crate) async fn alter_quotas(
                 .map(|component| (&component.entity_type, &component.entity_name)),
         )
     });
+    let tenants = call.service.tenants();
+    let validate_only = request.validate_only;
     let mut response = AlterClientQuotasResponse::default();
     for (entry, unique) in entries {
         consume_budget().await;
         let checked = admitted.clone().and(unique);
         let mut outcome = match checked.and_then(|()| client_quotas::alteration(entry)) {
-            Ok((tenant, patch)) => {
-                call.service
-                    .tenants()
-                    .alter(tenant, patch, request.validate_only)
-                    .await
+            Ok((Target::Tenant(tenant), quotas)) => {
+                let patch = TenantPatch {
+                    quotas,
+                    ..TenantPatch::default()
+                };
+                tenants.alter(tenant, patch, validate_only).await
+            }
+            Ok((Target::Rule(scope), quotas)) => {
+                tenants.alter_quota_rule(scope, quotas, validate_only).await
             }
             Err(error) => Err(error),
         };

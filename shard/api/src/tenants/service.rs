@@ -12,7 +12,8 @@ use corelog_engine::quota::TenantUsage;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::limits::{ACL_FILTERS_MAX, ACLS_PER_CHANGE_MAX};
 use corelog_engine::tenant::{
-    Acl, AclFilter, Action, Quota, RegistryChange, Tenant, TenantAccess, TenantPatch,
+    Acl, AclFilter, Action, Quota, QuotaChanges, QuotaScope, Quotas, RegistryChange, Tenant,
+    TenantAccess, TenantPatch,
 };
 
 use crate::mesh::RegistryResult;
@@ -129,6 +130,45 @@ impl Tenants<'_> {
         }
         self.service
             .audited("alter_tenant", resource, committed)
+            .await
+            .map(drop)
+    }
+
+    /// Reads the quota rules. Only operators see those of single client ids, which may be another tenant's.
+    pub fn quota_rules<T>(
+        self,
+        read: impl Fn(&QuotaScope, &Quotas) -> T,
+    ) -> Result<Vec<T>, DetailedRejection> {
+        self.service
+            .authorize_tenant(TenantAccess::Describe, None)?;
+        let is_operator = self.service.is_operator();
+        Ok(self.service.with_registry(|registry| {
+            let rules = registry.quota_rules().iter();
+            rules
+                .filter(|(scope, _)| is_operator || !matches!(scope, QuotaScope::Client(_)))
+                .map(|(scope, quotas)| read(scope, quotas))
+                .collect()
+        }))
+    }
+
+    /// Changes the quota rule of a scope.
+    pub async fn alter_quota_rule(
+        self,
+        scope: QuotaScope,
+        quotas: QuotaChanges,
+        validate_only: bool,
+    ) -> Result<(), DetailedRejection> {
+        self.service.authorize(Action::AlterTenants)?;
+        let resource = format!("{scope}{}", describe_quotas(&quotas));
+        let change = RegistryChange::AlterQuotaRule { scope, quotas };
+        let committed = self
+            .service
+            .change_registry(validate_only, move |_| Ok(change.clone()));
+        if validate_only {
+            return committed.await.map(drop);
+        }
+        self.service
+            .audited("alter_quota_rule", resource, committed)
             .await
             .map(drop)
     }
@@ -256,9 +296,13 @@ fn describe_patch(name: &str, patch: &TenantPatch) -> String {
             .map(|priority| format!(" priority={priority:?}").to_lowercase()),
     );
     text.extend(patch.pool.iter().map(|pool| format!(" pool={pool:.128}")));
-    text.extend(patch.quotas.iter().map(|(quota, limit)| match limit {
+    text + &describe_quotas(&patch.quotas)
+}
+
+fn describe_quotas(changes: &QuotaChanges) -> String {
+    let described = changes.iter().map(|(quota, limit)| match limit {
         Some(limit) => format!(" {}={limit}", quota.name()),
         None => format!(" {}=none", quota.name()),
-    }));
-    text
+    });
+    described.collect()
 }

@@ -28,11 +28,16 @@ impl QuotaDriver {
     /// Responds to a core.
     pub async fn serve(&self, core: CoreIndex, request: QuotaRequest, cores: &CoreSenders) {
         match request {
-            QuotaRequest::Tokens(tenant, rate, request) => {
-                let grant = self
-                    .state()
-                    .grant(core, (tenant, rate), request, clock::monotonic());
-                let update = ToCore::Quota(QuotaUpdate::Grant(tenant, rate, grant));
+            QuotaRequest::Tokens(tenant, client, rate, request) => {
+                let now = clock::monotonic();
+                let grant = match client {
+                    None => self.state().grant(core, (tenant, rate), request, now),
+                    Some(client) => {
+                        let key = (tenant, client, rate);
+                        self.state().grant_to_client(core, key, request, now)
+                    }
+                };
+                let update = ToCore::Quota(QuotaUpdate::Grant(tenant, client, rate, grant));
                 // The core sends no further request for this rate until the grant arrives.
                 let _ = cores[usize::from(core.get())].send(update).await;
             }

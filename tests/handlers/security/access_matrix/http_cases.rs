@@ -142,7 +142,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
             json!({ "change": "cancel_drain", "broker": 1, "drive": "0".repeat(32) }),
         ),
         "change_cluster" => (Operator, json!({ "change": "cordon", "broker": 3 })),
-        "list_tenants" | "describe_tenant" | "describe_quotas" => {
+        "list_tenants" | "describe_tenant" | "describe_quotas" | "describe_quota_rules" => {
             (Acls(&[("cluster", "describe_configs")]), Null)
         }
         "describe_latency" => (Acls(&[("cluster", "describe_configs")]), Null),
@@ -150,6 +150,10 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         "create_tenant" => (Operator, json!({ "name": "created" })),
         "change_tenant" => (Operator, json!({ "weight": 9 })),
         "change_quotas" => (Operator, json!({ "ingress_bytes_per_s": null })),
+        "change_quota_rule" => (
+            Operator,
+            json!({ "scope": "tenants", "quotas": { "groups": null } }),
+        ),
         "list_acls" | "list_users" | "describe_user" => (Acls(&[("cluster", "describe")]), Null),
         "create_acls" => (Acls(&[("cluster", "alter")]), json!({ "acls": [acl] })),
         "delete_acls" => (

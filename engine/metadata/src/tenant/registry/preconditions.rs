@@ -88,6 +88,13 @@ impl Registry {
                 self.check_operators(name, self.require_user(name, Some(*tenant))?, None)
             }
             RegistryChange::CreateAcls { tenant, acls } => self.check_new_acls(*tenant, acls),
+            RegistryChange::AlterQuotaRule { scope, quotas } => {
+                let changed = self.changed_rule(scope, quotas);
+                scope.validate(&changed).map_err(invalid)?;
+                let is_new = !changed.is_empty() && !self.quota_rules.contains_key(scope);
+                let count = self.quota_rules.len() + usize::from(is_new);
+                check_count("quota rules", count, QUOTA_RULES_MAX)
+            }
             RegistryChange::InitializeDecoyKey(_) => Ok(()),
             RegistryChange::CreateInitialOperator { .. } if self.has_operator() => Ok(()),
             RegistryChange::CreateInitialOperator { credentials } => self.check_new_user(
@@ -142,6 +149,7 @@ impl Registry {
             RegistryChange::CreateTenant { .. }
             | RegistryChange::AlterTenant { .. }
             | RegistryChange::DeleteTenant { .. }
+            | RegistryChange::AlterQuotaRule { .. }
             | RegistryChange::InitializeDecoyKey(_)
             | RegistryChange::CreateInitialOperator { .. } => false,
         }

@@ -9,7 +9,8 @@ use super::Registry;
 use crate::tenant::limits::ACLS_MAX;
 use crate::tenant::validation::check_range;
 use crate::tenant::{
-    Acl, DEFAULT_TENANT, INITIAL_OPERATOR, RegistryChange, Role, ScramCredential, Tenant, User,
+    Acl, DEFAULT_TENANT, INITIAL_OPERATOR, QuotaScope, RegistryChange, Role, ScramCredential,
+    Tenant, User,
 };
 
 /// The number of tenant ids that a recovery skips.
@@ -24,13 +25,31 @@ impl Registry {
                 self.last_tenant.0 += 1;
                 let mut tenant = Tenant::new(self.last_tenant, name);
                 settings.apply_to(&mut tenant);
+                tenant.derive_quotas(&self.quota_rules);
                 self.by_name.insert(name.clone(), tenant.id);
                 let previous = self.tenants.insert(tenant.id, tenant);
                 assert!(previous.is_none(), "tenant id reused");
                 Some(self.last_tenant)
             }
             RegistryChange::AlterTenant { tenant, patch } => {
-                self.update(*tenant, |tenant| patch.apply_to(tenant))
+                let tenant = self.tenants.get_mut(tenant)?;
+                patch.apply_to(tenant);
+                tenant.derive_quotas(&self.quota_rules);
+                Some(tenant.id)
+            }
+            RegistryChange::AlterQuotaRule { scope, quotas } => {
+                let changed = self.changed_rule(scope, quotas);
+                if changed.is_empty() {
+                    self.quota_rules.remove(scope);
+                } else {
+                    self.quota_rules.insert(scope.clone(), changed);
+                }
+                if *scope == QuotaScope::Tenants {
+                    for tenant in self.tenants.values_mut() {
+                        tenant.derive_quotas(&self.quota_rules);
+                    }
+                }
+                None
             }
             RegistryChange::DeleteTenant { tenant } => {
                 self.by_name.remove(&self.tenants.remove(tenant)?.name);
@@ -97,8 +116,12 @@ impl Registry {
     /// Validates a decoded registry and rebuilds its indexes.
     pub(crate) fn restore(&mut self) -> Result<(), String> {
         self.by_name.clear();
-        for (&id, tenant) in &self.tenants {
+        for (scope, quotas) in &self.quota_rules {
+            scope.validate(quotas)?;
+        }
+        for (&id, tenant) in &mut self.tenants {
             tenant.validate_settings()?;
+            tenant.derive_quotas(&self.quota_rules);
             tenant
                 .acls
                 .iter()

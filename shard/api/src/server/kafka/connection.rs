@@ -239,6 +239,10 @@ async fn read_request(
         shard.reject_connection();
         return Err(Disconnect::ConnectionLimit);
     }
+    let meter = connection.service.meter();
+    if meter.needs_client_id() {
+        meter.set_client_id(reader.peek_client_id(bytes).await?);
+    }
     let throttled_from = clock::monotonic();
     let (throttle, admitted) = connection
         .throttle

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use corelog_engine::limits::FRAME_BYTES_MAX;
+use corelog_engine::tenant::limits::CLIENT_ID_BYTES_MAX;
 use corelog_runtime::{Stream, timeout};
 use corelog_wire::ApiKey;
 use corelog_wire::frame::frame_length;
@@ -30,6 +31,9 @@ const RECEIVE_BYTES: usize = 4 << 10;
 const HEAD_BYTES: usize = 128;
 
 const PREFIX_BYTES: usize = 4;
+
+/// The position of the client id in a frame. The API, its version, the correlation id and a 16-bit length precede it.
+const CLIENT_ID_POSITION: usize = 10;
 
 /// Memory is reserved for at most this multiple of the bytes received, because announcing a length costs
 /// the sender nothing.
@@ -98,6 +102,24 @@ impl FrameReader {
     pub async fn peek_api(&mut self, length: usize) -> Result<Option<ApiKey>, Disconnect> {
         let key = self.fill(length.min(2), HEAD_BYTES).await?.first_chunk();
         Ok(key.and_then(|key| ApiKey::from_code(i16::from_be_bytes(*key))))
+    }
+
+    /// The client id of the frame whose `length` was just read. A null id is empty. One that is too long for a
+    /// quota rule is cut, but stays too long.
+    ///
+    /// # Errors
+    /// If the connection is closed, broken or too slow.
+    pub async fn peek_client_id(&mut self, length: usize) -> Result<&[u8], Disconnect> {
+        let head = self
+            .fill(length.min(CLIENT_ID_POSITION), HEAD_BYTES)
+            .await?;
+        let declared = head
+            .last_chunk()
+            .map_or(0, |bytes| i16::from_be_bytes(*bytes));
+        let id_bytes = usize::try_from(declared).unwrap_or(0);
+        let end = CLIENT_ID_POSITION + id_bytes.min(CLIENT_ID_BYTES_MAX + 1);
+        let head = self.fill(length.min(end), HEAD_BYTES).await?;
+        Ok(head.get(CLIENT_ID_POSITION..).unwrap_or_default())
     }
 
     /// Consumes between one and `count` bytes.
