@@ -48,7 +48,7 @@ enum Command {
     #[command(subcommand)]
     Topic(command::topic::TopicCommand),
     /// List the topics, like `corelog topic list`.
-    Ls(corelog_cli::http_client::ConnectionArguments),
+    Ls(command::tenant::TenantConnection),
     /// Publish arguments, or the lines of a file or standard input, as records.
     #[command(visible_alias = "produce")]
     Publish(command::publish::PublishArguments),

@@ -116,12 +116,12 @@ export async function loadEach(names, load, signal) {
   return results;
 }
 
-/** Returns the array `field` of all pages of a list. */
-export async function list(url, field, signal) {
+/** Returns the array `field` of all pages of a list. Topics and groups can be those of another `tenant`. */
+export async function list(url, field, signal, tenant) {
   let items = [];
   let token = null;
   do {
-    const page = await get(url, { query: { page_token: token }, signal });
+    const page = await get(url, { query: { page_token: token, tenant }, signal });
     items = items.concat(page[field]);
     token = page.next_page_token;
   } while (token != null);

@@ -12,7 +12,11 @@ export const html = htm.bind(h);
 /** A name or other short text that a client chose. */
 export const Name = ({ value, length = 120 }) => html`<bdi class="name">${format.clip(value, length)}</bdi>`;
 
-export const TopicLink = ({ topic }) => html`<a href=${link("topic", { topic })}><${Name} value=${topic} /></a>`;
+/** The name under which the API knows a topic of another `tenant`. */
+export const qualified = (topic, tenant) => (tenant ? `${tenant}/${topic}` : topic);
+
+export const TopicLink = ({ topic, tenant }) =>
+  html`<a href=${link("topic", { topic: qualified(topic, tenant) })}><${Name} value=${topic} /></a>`;
 
 /** `tone` is "good", "warning", "bad" or absent. */
 export const Badge = ({ tone = "", children }) => html`<span class="badge ${tone}">${children}</span>`;
@@ -64,7 +68,7 @@ export const NotPermitted = ({ needs: [scope, operation] }) =>
 export const Page = ({ title, parent, actions, children }) => html`
   <header class="page-header">
     <div>
-      ${parent && html`<a class="parent" href=${link(parent.view)}>${parent.label}</a>`}
+      ${parent && html`<a class="parent" href=${link(parent.view, { tenant: parent.tenant })}>${parent.label}</a>`}
       <h1><${Name} value=${title} length=${250} /></h1>
     </div>
     <div class="actions">${actions}</div>

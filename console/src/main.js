@@ -115,7 +115,7 @@ function Console() {
     </aside>
     <main class="stack">
       <${Outage} session=${session} />
-      <${View} key=${`${id}/${resource}`} view=${view} parameters=${parameters} identity=${identity} may=${may} />
+      <${View} key=${`${id}/${parameters.tenant}/${resource}`} view=${view} parameters=${parameters} identity=${identity} may=${may} />
     </main>
   `;
 }

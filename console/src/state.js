@@ -81,7 +81,13 @@ export function useForm(initial, onChange) {
 }
 
 /** The URL of a view. Names are query parameters of the fragment, so any name is safe. */
-export const link = (view, parameters = {}) => `#/${view}?${new URLSearchParams(parameters)}`.replace(/\?$/, "");
+export function link(view, parameters = {}) {
+  const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value != null));
+  return `#/${view}?${query}`.replace(/\?$/, "");
+}
+
+/** The `tenant` of a route or a finding, unless it is the user's own. Only operators and monitors can see another. */
+export const otherTenant = ({ tenant }, identity) => (tenant && tenant !== identity.tenant ? tenant : undefined);
 
 /** Returns the current view and its parameters. */
 export function useRoute() {

@@ -10,8 +10,10 @@ use corelog_client::core::StartAt;
 use serde_json::json;
 
 pub use self::delivery::SubscriptionArguments;
+pub use self::subscriptions::SubscriptionFilter;
 use super::consume::parse_start;
 use super::http_client::ConnectionArguments;
+use super::tenant::{TenantConnection, in_tenant};
 use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -22,9 +24,9 @@ use crate::table::{Table, cell, optional_cell};
 pub enum GroupCommand {
     /// List the groups.
     #[command(visible_alias = "ls")]
-    List(ConnectionArguments),
+    List(TenantConnection),
     /// Show the members, offsets, lag and catch-up time of a group.
-    Describe(GroupArguments),
+    Describe(describe::DescribeArguments),
     /// Reset the offsets of a group that has no members. A share group loses its pending retries.
     #[command(visible_alias = "seek")]
     Reset(ResetArguments),
@@ -68,7 +70,7 @@ pub struct ResetArguments {
     connection: ConnectionArguments,
 }
 
-/// Arguments of `describe`, `delete`, `pause` and `resume`.
+/// Arguments of `delete`, `pause` and `resume`.
 #[derive(Args, Debug)]
 pub struct GroupArguments {
     /// Group id.
@@ -94,8 +96,9 @@ pub fn run(command: &GroupCommand, output: &Output) -> Result<(), Failure> {
     }
 }
 
-fn list(connection: &ConnectionArguments, output: &Output) -> Result<(), Failure> {
-    let groups = connection.discover()?.list(operations::list_groups())?;
+fn list(target: &TenantConnection, output: &Output) -> Result<(), Failure> {
+    let listing = in_tenant(operations::list_groups(), target.tenant.as_deref());
+    let groups = target.connection.discover()?.list(listing)?;
     output.list(&groups, |groups| {
         let rows = groups.iter().map(|group| {
             [

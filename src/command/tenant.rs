@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use corelog_api::tenants::{
     ChangeTenantRequest, CreateTenantRequest, Priority, Tenant, TenantDescription,
 };
-use corelog_api::{Field, Verbatim, operations};
+use corelog_api::{Field, Operation, Verbatim, operations};
 use serde_json::json;
 
 use super::http_client::ConnectionArguments;
@@ -93,6 +93,24 @@ impl DescribeArguments {
             None => brokers.call(&operations::whoami())?.tenant,
         };
         Ok(brokers.call(&operations::describe_tenant(&tenant).verbatim())?)
+    }
+}
+
+/// The connection flags of a command that can show the topics or groups of another tenant.
+#[derive(Args, Debug)]
+pub struct TenantConnection {
+    /// Defaults to your own tenant. Operators and monitors can name any.
+    #[arg(long)]
+    pub tenant: Option<String>,
+    #[command(flatten)]
+    pub connection: ConnectionArguments,
+}
+
+/// Applies an operation to `tenant`, or to the caller's own.
+pub fn in_tenant<T>(operation: Operation<T>, tenant: Option<&str>) -> Operation<T> {
+    match tenant {
+        Some(tenant) => operation.with_parameter("tenant", tenant),
+        None => operation,
     }
 }
 

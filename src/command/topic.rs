@@ -11,7 +11,9 @@ use serde_json::json;
 
 pub use self::changes::changed_settings;
 use self::changes::{AlterArguments, DeleteRecordsArguments, alter, delete_records};
+use self::confirmation::Confirmation;
 use super::http_client::ConnectionArguments;
+use super::tenant::{TenantConnection, in_tenant};
 use super::{consume, publish};
 use crate::failure::Failure;
 use crate::output::Output;
@@ -23,9 +25,9 @@ use crate::units::parse_setting;
 pub enum TopicCommand {
     /// Create topics.
     Create(CreateArguments),
-    /// List the topics of your tenant, with their sizes.
+    /// List the topics of a tenant, with their sizes.
     #[command(visible_alias = "ls")]
-    List(ConnectionArguments),
+    List(TenantConnection),
     /// Show the size, partitions, leaders, in-sync replicas, offsets, hot keys and settings of a topic.
     Describe(NameArguments),
     /// Change the settings of a topic or add partitions.
@@ -127,10 +129,9 @@ fn create(arguments: &CreateArguments, output: &Output) -> Result<(), Failure> {
 }
 
 /// Lists the topics with their sizes.
-pub fn list(connection: &ConnectionArguments, output: &Output) -> Result<(), Failure> {
-    let topics = connection
-        .discover()?
-        .list(operations::list_topic_usage())?;
+pub fn list(target: &TenantConnection, output: &Output) -> Result<(), Failure> {
+    let listing = in_tenant(operations::list_topic_usage(), target.tenant.as_deref());
+    let topics = target.connection.discover()?.list(listing)?;
     output.list(&topics, |topics| {
         let rows = topics.iter().map(|topic| {
             let partitions = match topic.unavailable_partitions {

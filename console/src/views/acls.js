@@ -17,8 +17,8 @@ import {
   textColumn,
   useFilter,
 } from "../components.js";
-import { link, useForm, usePoll } from "../state.js";
-import { TenantChoice } from "./users.js";
+import { useForm, usePoll } from "../state.js";
+import { TenantSwitch } from "./users.js";
 
 /** The operations that have an effect on each type of resource. */
 const OPERATIONS = {
@@ -101,11 +101,10 @@ export function Acls({ parameters, identity, may }) {
     <${Table} columns=${columns} rows=${acls.filter((acl) => matches(`${acl.user} ${acl.resource}`))}
       empty=${acls.length ? "No ACL matches the filter." : "The tenant has no ACLs."} />
   `;
-  const select = (event) => (location.hash = link("acls", { tenant: event.currentTarget.value }));
   const creation = html`<button class="primary" onClick=${() => open({ dialog: CreateAcl, tenant })}>Create ACL</button>`;
   return html`
     <${Page} title="ACLs" actions=${mayChange && creation}>
-      ${may("cluster", "alter_tenants") && html`<div class="fields"><${TenantChoice} value=${tenant} onInput=${select} /></div>`}
+      <${TenantSwitch} view="acls" tenant=${tenant} may=${may} />
       <${Card} title="Access rules" note="They apply to the role user. A deny overrides any allow." actions=${filter}>
         <${Loaded} poll=${poll}>${table}<//>
       <//>

@@ -20,7 +20,7 @@ import {
 } from "../components.js";
 import * as format from "../format.js";
 import { usePermissions } from "../permissions.js";
-import { link, usePoll } from "../state.js";
+import { link, otherTenant, usePoll } from "../state.js";
 import { DeadLetters } from "./dead_letters.js";
 import { EMPTY_NOTE, FALLING_BEHIND, catchUp, describeGroup, shareTotal } from "./groups.js";
 import { Reset } from "./reset.js";
@@ -33,7 +33,7 @@ const SHARE_COLUMNS = [
   ["Stall", ({ share }) => (share?.stall ? html`<${Badge} tone="warning">${share.stall}<//>` : "–")],
 ];
 
-function Lag({ group, time }) {
+function Lag({ group, tenant, time }) {
   const isShare = group.type === "share";
   const expired = format.sum(group.partitions, (partition) => partition.expired_records);
   const unknown = group.partitions.filter((partition) => partition.lag_records == null).length;
@@ -46,7 +46,7 @@ function Lag({ group, time }) {
     isShare ? ["Paused keys", format.orUnknown(format.count)(shareTotal(group, "paused_keys"))] : ["State", group.state],
   ];
   const columns = [
-    ["Topic", (it) => html`<${TopicLink} topic=${it.topic} />`, "", (it) => it.topic],
+    ["Topic", (it) => html`<${TopicLink} topic=${it.topic} tenant=${tenant} />`, "", (it) => it.topic],
     numberColumn("Partition", (it) => it.partition, String),
     numberColumn(isShare ? "Oldest unfinished" : "Committed", (it) => it.committed_offset, format.offset),
     numberColumn("High watermark", (it) => it.high_watermark, format.offset),
@@ -63,7 +63,7 @@ function Lag({ group, time }) {
     ${unknown > 0 && html`<${Notice} tone="warning">The lag of ${format.plural(unknown, "partition")} is unknown.<//>`}
     <${Stats} items=${stats} />
     <${Card} title="Lag over time" note=${!isShare && group.state === "Empty" && EMPTY_NOTE}>
-      <${Chart} id="group/${group.group}" title="Messages" labels=${["lag"]} time=${time} values=${[lag]}
+      <${Chart} id="group/${tenant}/${group.group}" title="Messages" labels=${["lag"]} time=${time} values=${[lag]}
         format=${format.count} />
     <//>
     <${Card} title="Partitions">
@@ -109,11 +109,16 @@ const TABS = [
   ["reset", "Reset offsets", Reset, ["group", "read"]],
 ];
 
-export function Group({ parameters }) {
+/** The group of another tenant can only be described. */
+const OTHER_TENANT_TABS = TABS.slice(0, 2);
+
+export function Group({ parameters, identity }) {
   const name = parameters.group;
-  const poll = usePoll((signal) => describeGroup(name, signal), [name]);
+  const tenant = otherTenant(parameters, identity);
+  const poll = usePoll((signal) => describeGroup(name, signal, tenant), [name]);
   const permissions = usePermissions({ group: name });
-  const may = permissions.data;
+  // A change would reach the group of that name in the user's own tenant.
+  const may = tenant ? () => false : permissions.data;
   async function remove() {
     await request("DELETE", path`v1/groups/${name}`);
     location.hash = link("groups");
@@ -131,17 +136,19 @@ export function Group({ parameters }) {
     may?.("group", "alter_configs") &&
     html`<${PauseButton} group=${poll.data} onChange=${poll.reload} />`;
   const actions = html`<${Badge}>${poll.data?.type} group<//>${pausing}${may?.("group", "delete") && deletion}`;
-  const href = (tab) => link("group", { group: name, tab });
+  const href = (tab) => link("group", { group: name, tenant, tab });
   const content = (Content) => html`
     <${Loaded} poll=${poll}>
-      ${(group) => html`<${Content} group=${group} onChange=${poll.reload} time=${poll.loadedAt} parameters=${parameters} may=${may} />`}
+      ${(group) => html`<${Content} group=${group} tenant=${tenant} onChange=${poll.reload} time=${poll.loadedAt}
+        parameters=${parameters} may=${may} />`}
     <//>
   `;
   return html`
-    <${Page} title=${name} parent=${{ view: "groups", label: "Groups" }} actions=${poll.data && actions}>
+    <${Page} title=${name} parent=${{ view: "groups", label: "Groups", tenant }} actions=${poll.data && actions}>
+      ${tenant && html`<${Notice}>Only users of the tenant <${Name} value=${tenant} /> can see this group's keys and dead letters, or change it.<//>`}
       ${
         may
-          ? html`<${PermittedTabs} tabs=${TABS} current=${parameters.tab} href=${href} may=${may}>${content}<//>`
+          ? html`<${PermittedTabs} tabs=${tenant ? OTHER_TENANT_TABS : TABS} current=${parameters.tab} href=${href} may=${may}>${content}<//>`
           : html`<${Loaded} poll=${permissions} />`
       }
     <//>

@@ -15,7 +15,8 @@ import {
   useFilter,
 } from "../components.js";
 import * as format from "../format.js";
-import { link, usePoll } from "../state.js";
+import { link, otherTenant, usePoll } from "../state.js";
+import { TenantSwitch } from "./users.js";
 
 /** Finding the groups of a topic lists all groups of the tenant. */
 const READERS_INTERVAL_MS = 60_000;
@@ -29,7 +30,7 @@ export const shareTotal = (group, field) =>
   format.total(group.partitions, (partition) => partition.share?.[field] ?? (partition.error ? null : 0));
 export const topicsOf = (group) => [...new Set(group.partitions.map((partition) => partition.topic))];
 
-export const describeGroup = (name, signal) => get(path`v1/groups/${name}`, { signal });
+export const describeGroup = (name, signal, tenant) => get(path`v1/groups/${name}`, { query: { tenant }, signal });
 
 export function catchUp(group) {
   const { lag_records, lag_ms, net_records_per_s, catch_up_ms } = group;
@@ -41,17 +42,17 @@ export function catchUp(group) {
   return net_records_per_s < 0 ? FALLING_BEHIND : "not catching up";
 }
 
-export const GroupLink = ({ group, tab = "lag", length }) =>
-  html`<a href=${link("group", { group, tab })}><${Name} value=${group} length=${length} /></a>`;
+export const GroupLink = ({ group, tenant, tab = "lag", length }) =>
+  html`<a href=${link("group", { group, tenant, tab })}><${Name} value=${group} length=${length} /></a>`;
 
 /** Polls `{ byTopic, omitted }`: a map from each topic to its groups, and the number of groups that were not examined. */
-export function useReaders() {
+export function useReaders(tenant) {
   async function load(signal) {
-    const groups = await list("v1/groups", "groups", signal);
+    const groups = await list("v1/groups", "groups", signal, tenant);
     // The list omits long lists of topics, and the assignments of members that have not committed.
     const unclear = groups.filter(({ topics, state }) => !topics || (topics.length === 0 && state !== "Empty"));
     const names = unclear.slice(0, DESCRIBED_MAX).map(({ group }) => group);
-    const described = await loadEach(names, async (name) => topicsOf(await describeGroup(name, signal)), signal);
+    const described = await loadEach(names, async (name) => topicsOf(await describeGroup(name, signal, tenant)), signal);
     const knownTopics = ({ group, topics }) => described.get(group)?.data ?? topics;
     const examined = groups.filter(knownTopics);
     const pairs = examined.flatMap((group) => knownTopics(group).map((topic) => ({ ...group, topic })));
@@ -63,15 +64,15 @@ export function useReaders() {
 export const omissionNote = (readers) =>
   readers?.omitted > 0 && `The topics of ${format.plural(readers.omitted, "group")} are unknown`;
 
-function GroupTable({ groups, tab, columns, empty }) {
+function GroupTable({ groups, tenant, tab, columns, empty }) {
   const nameOf = ({ group }) => group;
   const listed = [
-    ["Group", ({ group }) => html`<${GroupLink} group=${group} tab=${tab} />`, "", nameOf],
+    ["Group", ({ group }) => html`<${GroupLink} group=${group} tenant=${tenant} tab=${tab} />`, "", nameOf],
     ["Type", ({ type }) => html`<${Badge}>${type}<//>`, "", ({ type }) => type],
   ];
   return html`
-    <${DetailTable} columns=${listed} detailColumns=${columns} rows=${groups} rowKey=${nameOf} load=${describeGroup}
-      empty=${empty} />
+    <${DetailTable} columns=${listed} detailColumns=${columns} rows=${groups} rowKey=${nameOf}
+      load=${(name, signal) => describeGroup(name, signal, tenant)} empty=${empty} />
   `;
 }
 
@@ -83,8 +84,9 @@ const STATE_COLUMNS = [
 
 /** The groups that read one topic, with their lag on it. */
 export function TopicGroups({ topic }) {
-  const poll = useReaders();
-  const partitions = (group) => group.partitions.filter((partition) => partition.topic === topic.name);
+  const [name, tenant] = topic.name.split("/").reverse();
+  const poll = useReaders(tenant);
+  const partitions = (group) => group.partitions.filter((partition) => partition.topic === name);
   const total = (field) => (group) => format.total(partitions(group), (partition) => partition[field]);
   const columns = [
     ...STATE_COLUMNS,
@@ -92,7 +94,8 @@ export function TopicGroups({ topic }) {
     numberColumn("Estimated size", total("lag_bytes"), format.bytes),
   ];
   const table = ({ byTopic }) => html`
-    <${GroupTable} groups=${byTopic.get(topic.name) ?? []} columns=${columns} empty="No group is known to read this topic." />
+    <${GroupTable} groups=${byTopic.get(name) ?? []} tenant=${tenant} columns=${columns}
+      empty="No group is known to read this topic." />
   `;
   return html`
     <${Card} title="Consumers" note=${omissionNote(poll.data) || "The groups that you can see, with their lag on this topic"}>
@@ -101,24 +104,27 @@ export function TopicGroups({ topic }) {
   `;
 }
 
-function GroupList({ title, heading, note, type, empty, ...table }) {
-  const poll = usePoll((signal) => list("v1/groups", "groups", signal), [], 5_000);
+function GroupList({ view, title, heading, note, type, empty, parameters, identity, may, ...table }) {
+  const tenant = otherTenant(parameters, identity);
+  const poll = usePoll((signal) => list("v1/groups", "groups", signal, tenant), [], 5_000);
   const [matches, filter] = useFilter("Filter groups");
   function content(all) {
     const groups = all.filter((group) => !type || group.type === type);
     return html`
-      <${GroupTable} ...${table} groups=${groups.filter(({ group }) => matches(group))}
+      <${GroupTable} ...${table} tenant=${tenant} groups=${groups.filter(({ group }) => matches(group))}
         empty=${groups.length ? "No group matches the filter." : empty} />
     `;
   }
   return html`
     <${Page} title=${title}>
+      <${TenantSwitch} view=${view} tenant=${tenant ?? identity.tenant} may=${may} />
       <${Card} title=${heading} note=${note} actions=${filter}><${Loaded} poll=${poll}>${content}<//><//>
     <//>
   `;
 }
 
-export function Groups({ identity }) {
+export function Groups(page) {
+  const tenant = page.parameters.tenant ?? page.identity.tenant;
   const columns = [
     TOPICS_COLUMN,
     ...STATE_COLUMNS,
@@ -127,12 +133,12 @@ export function Groups({ identity }) {
     ["Catch-up time", catchUp, "number", (group) => (catchUp(group) === FALLING_BEHIND ? Infinity : group.catch_up_ms)],
   ];
   return html`
-    <${GroupList} title="Groups" heading="Tenant ${identity.tenant}" note=${EMPTY_NOTE} tab="lag" columns=${columns}
+    <${GroupList} ...${page} view="groups" title="Groups" heading="Tenant ${tenant}" note=${EMPTY_NOTE} tab="lag" columns=${columns}
       empty="There are no groups that you can see. A group appears when a consumer joins or commits." />
   `;
 }
 
-export function DeadLetterGroups() {
+export function DeadLetterGroups(page) {
   const count = format.orUnknown(format.count);
   const total = (field) => (group) => shareTotal(group, field);
   const paused = (keys) => (keys > 0 ? html`<${Badge} tone="warning">${count(keys)}<//>` : count(keys));
@@ -144,8 +150,8 @@ export function DeadLetterGroups() {
     numberColumn("Redriven", total("redriven"), count),
   ];
   return html`
-    <${GroupList} title="Dead letters" heading="Share groups" type="share" tab="dead-letters" columns=${columns}
-      note="The dead letters of a consumer group are on the page of that group"
+    <${GroupList} ...${page} view="dead-letters" title="Dead letters" heading="Share groups" type="share" tab="dead-letters"
+      columns=${columns} note="The dead letters of a consumer group are on the page of that group"
       empty="There are no share groups that you can see." />
   `;
 }

@@ -14,13 +14,15 @@ import {
   html,
   isMirrored,
   numberColumn,
+  qualified,
   textColumn,
   useFilter,
 } from "../components.js";
 import * as format from "../format.js";
-import { link, useForm, usePoll } from "../state.js";
+import { link, otherTenant, useForm, usePoll } from "../state.js";
 import { formatSetting, parseSetting } from "../units.js";
 import { GroupLink, omissionNote, useReaders } from "./groups.js";
+import { TenantSwitch } from "./users.js";
 
 const LISTED_GROUPS_MAX = 3;
 
@@ -53,10 +55,10 @@ function CreateTopic({ onClose }) {
 }
 
 /** Polls a map from topic id to the topic's sizes and rate. A topic with an unavailable partition is absent. */
-function useUsage() {
+function useUsage(tenant) {
   const previous = useRef(new Map());
   return usePoll(async (signal) => {
-    const topics = await list("v1/usage/topics", "topics", signal);
+    const topics = await list("v1/usage/topics", "topics", signal, tenant);
     const loadedAt = performance.now();
     function entry(usage) {
       const before = previous.current.get(usage.id);
@@ -69,35 +71,35 @@ function useUsage() {
   }, []);
 }
 
-const nameCell = (topic) =>
-  html`<${TopicLink} topic=${topic.name} /> ${isMirrored(topic) && html`<${Badge} tone="accent">read-only mirror<//>`}`;
+const nameCell = (topic, tenant) =>
+  html`<${TopicLink} topic=${topic.name} tenant=${tenant} /> ${isMirrored(topic) && html`<${Badge} tone="accent">read-only mirror<//>`}`;
 
 function settingsCell(topic) {
   const pairs = Object.entries(topic.settings).map(([name, value]) => `${name}=${formatSetting(name, value)}`);
   return html`<span title=${pairs.join("\n")}>${pairs.join(", ")}</span>`;
 }
 
-const GroupsCell = ({ topic, groups }) => html`
+const GroupsCell = ({ topic, tenant, groups }) => html`
   <div class="links">
-    ${groups.slice(0, LISTED_GROUPS_MAX).map(({ group }) => html`<${GroupLink} group=${group} length=${24} />`)}
+    ${groups.slice(0, LISTED_GROUPS_MAX).map(({ group }) => html`<${GroupLink} group=${group} tenant=${tenant} length=${24} />`)}
     ${
       groups.length > LISTED_GROUPS_MAX &&
-      html`<a href=${link("topic", { topic: topic.name, tab: "consumers" })}>${groups.length - LISTED_GROUPS_MAX} more</a>`
+      html`<a href=${link("topic", { topic: qualified(topic.name, tenant), tab: "consumers" })}>${groups.length - LISTED_GROUPS_MAX} more</a>`
     }
   </div>
 `;
 
-function topicColumns(topics, usage, readers) {
+function topicColumns(topics, tenant, usage, readers) {
   const figure = (field) => (topic) => (usage.error ? null : usage.data?.get(topic.id)?.[field]);
   const pending = (poll) => html`<span class="muted">${poll.data || poll.error ? "unknown" : "…"}</span>`;
   const size = (bytes) => (bytes == null ? pending(usage) : format.bytes(bytes));
   const groupsOf = (topic) => readers.data?.byTopic.get(topic.name) ?? [];
   function groupsCell(topic) {
-    if (groupsOf(topic).length > 0) return html`<${GroupsCell} topic=${topic} groups=${groupsOf(topic)} />`;
+    if (groupsOf(topic).length > 0) return html`<${GroupsCell} topic=${topic} tenant=${tenant} groups=${groupsOf(topic)} />`;
     return readers.data?.omitted === 0 ? "–" : pending(readers);
   }
   return [
-    ["Topic", nameCell, "", (topic) => topic.name],
+    ["Topic", (topic) => nameCell(topic, tenant), "", (topic) => topic.name],
     numberColumn("Partitions", (topic) => topic.partitions),
     numberColumn("Size", figure("log_bytes"), size),
     topics.some(figure("remote_bytes")) && numberColumn("Tiered", figure("remote_bytes"), size),
@@ -108,21 +110,23 @@ function topicColumns(topics, usage, readers) {
   ];
 }
 
-export function Topics({ identity, may }) {
-  const poll = usePoll((signal) => list("v1/topics", "topics", signal), [], 5_000);
-  const usage = useUsage();
-  const readers = useReaders();
+export function Topics({ parameters, identity, may }) {
+  const tenant = otherTenant(parameters, identity);
+  const poll = usePoll((signal) => list("v1/topics", "topics", signal, tenant), [], 5_000);
+  const usage = useUsage(tenant);
+  const readers = useReaders(tenant);
   const [matches, filter] = useFilter("Filter topics");
   const [isCreating, setCreating] = useState(false);
   const table = (topics) => html`
-    <${Table} columns=${topicColumns(topics, usage, readers)} rows=${topics.filter((topic) => matches(topic.name))}
+    <${Table} columns=${topicColumns(topics, tenant, usage, readers)} rows=${topics.filter((topic) => matches(topic.name))}
       rowKey=${(topic) => topic.id}
       empty=${topics.length ? "No topic matches the filter." : "There are no topics that you can see."} />
   `;
   const creation = html`<button class="primary" onClick=${() => setCreating(true)}>Create topic</button>`;
   return html`
-    <${Page} title="Topics" actions=${may("tenant", "create_topics") && creation}>
-      <${Card} title="Tenant ${identity.tenant}" note=${omissionNote(readers.data)} actions=${filter}>
+    <${Page} title="Topics" actions=${!tenant && may("tenant", "create_topics") && creation}>
+      <${TenantSwitch} view="topics" tenant=${tenant ?? identity.tenant} may=${may} />
+      <${Card} title="Tenant ${tenant ?? identity.tenant}" note=${omissionNote(readers.data)} actions=${filter}>
         <${Loaded} poll=${poll}>${table}<//>
       <//>
       ${isCreating && html`<${CreateTopic} onClose=${() => setCreating(false)} />`}

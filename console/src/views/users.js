@@ -18,7 +18,7 @@ import {
   textColumn,
   useFilter,
 } from "../components.js";
-import { useForm, usePoll } from "../state.js";
+import { link, useForm, usePoll } from "../state.js";
 
 const ROLES = {
   user: "A user has only the rights that ACLs grant.",
@@ -32,9 +32,15 @@ const managedRoles = (may, tenant) =>
   may("cluster", "alter_tenants") && tenant === "default" ? Object.keys(ROLES) : ["user", "admin"];
 
 /** A choice among all tenants, for operators. */
-export function TenantChoice(properties) {
+function TenantChoice(properties) {
   const tenants = usePoll((signal) => list("v1/tenants", "tenants", signal), [], 30_000).data;
   return html`<${Choice} label="Tenant" options=${tenants?.map(({ name }) => name) ?? [properties.value]} ...${properties} />`;
+}
+
+/** Lets an operator show `view` for another tenant. */
+export function TenantSwitch({ view, tenant, may }) {
+  const select = (event) => (location.hash = link(view, { tenant: event.currentTarget.value }));
+  return may("cluster", "alter_tenants") && html`<div class="fields"><${TenantChoice} value=${tenant} onInput=${select} /></div>`;
 }
 
 const RoleChoice = (properties) => html`

@@ -51,7 +51,7 @@ mod verbatim;
 mod tests;
 
 pub use field::{Field, Text};
-pub use listing::{Listing, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, Page};
+pub use listing::{Listing, PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX, Page, TenantPage};
 pub use open::Open;
 pub use operation::{Body, JSON, OCTET_STREAM, Operation, Raw, SIGNED_PATH_PREFIX, TEXT_PLAIN};
 pub use operations::declaration::{BodyKind, Memory, Priority, Quota, RouteSpec};

@@ -41,6 +41,38 @@ impl Query for Page {
     }
 }
 
+/// Like [`Page`], for the topics or groups of a tenant.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(default, deny_unknown_fields)]
+pub struct TenantPage {
+    /// By default the caller's tenant. Only operators and monitors may name another one.
+    pub tenant: Option<String>,
+    /// The page starts after this name: the `next_page_token` of the previous page.
+    #[serde(rename = "page_token")]
+    pub after: Option<String>,
+    /// Maximum number of entries per page.
+    #[serde(rename = "page_size", deserialize_with = "page_size")]
+    #[cfg_attr(feature = "openapi", param(inline, value_type = crate::schema::PageSize))]
+    pub size: usize,
+}
+
+impl Default for TenantPage {
+    fn default() -> Self {
+        Self {
+            tenant: None,
+            after: None,
+            size: PAGE_SIZE_DEFAULT,
+        }
+    }
+}
+
+impl Query for TenantPage {
+    fn page_size(&self) -> Option<usize> {
+        Some(self.size)
+    }
+}
+
 fn page_size<'de, D: Deserializer<'de>>(value: D) -> Result<usize, D::Error> {
     integer(value, "page_size", 1, PAGE_SIZE_MAX)
 }

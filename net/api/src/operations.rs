@@ -14,19 +14,21 @@ use crate::payloads::SignedToken;
 use crate::performance::LatencyQuery;
 use crate::publish::{MessageParameters, PublishRequest, PublishResponse};
 use crate::share::PausedQuery;
+use crate::tenants::TenantQuery;
 use crate::users::PermissionQuery;
 use crate::{
-    Page, Raw, acls, cluster, config, dead_letters, drives, groups, messages, payloads,
-    performance, publish, rebalance, schemas, search, share, store, tenants, topics, trace,
-    transactions, users,
+    Page, Raw, TenantPage, acls, attention, cluster, config, dead_letters, drives, groups,
+    messages, payloads, performance, publish, rebalance, schemas, search, share, store, tenants,
+    topics, trace, transactions, users,
 };
 
 operations! {
     /// List topics.
     ListTopics: GET "/v1/topics" {
-        call: list_topics([page: Page]),
+        call: list_topics([page: TenantPage]),
         response: 200 topics::TopicList<'static>,
         priority: Admin, memory: Page, quota: Cpu,
+        document: [errors(&[404])],
     }
 
     /// Create a topic.
@@ -56,10 +58,10 @@ operations! {
 
     /// List the sizes of topics.
     ListTopicUsage: GET "/v1/usage/topics" {
-        call: list_topic_usage([page: Page]),
+        call: list_topic_usage([page: TenantPage]),
         response: 200 topics::TopicUsageList,
         priority: Admin, memory: Entries, quota: Cpu,
-        document: [forwarded()],
+        document: [forwarded().errors(&[404])],
     }
 
     /// Change settings or add partitions.
@@ -237,15 +239,15 @@ operations! {
 
     /// List groups.
     ListGroups: GET "/v1/groups" {
-        call: list_groups([page: Page]),
+        call: list_groups([page: TenantPage]),
         response: 200 groups::GroupList<'static>,
         priority: Admin, memory: Page, quota: Cpu,
-        document: [forwarded()],
+        document: [forwarded().errors(&[404])],
     }
 
     /// Describe the state, members and lag of a group.
     DescribeGroup: GET "/v1/groups/{group}" {
-        call: describe_group(group: String),
+        call: describe_group(group: String, [query: TenantQuery]),
         response: 200 groups::Group<'static>,
         priority: Admin, memory: Unpaged, quota: Cpu,
         document: [forwarded().errors(&[404])],
@@ -469,6 +471,14 @@ operations! {
         response: 200 dead_letters::Redrive,
         priority: Admin, memory: Entries, quota: Cpu,
         document: [optional_body().forwarded().errors(&[404, 409])],
+    }
+
+    /// List what needs attention, with causes and remedies.
+    ListFindings: GET "/v1/attention" {
+        call: list_findings,
+        response: 200 attention::AttentionList,
+        priority: Admin, memory: Unpaged, quota: Monitoring,
+        document: [forwarded()],
     }
 
     /// Describe the caller.

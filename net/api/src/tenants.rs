@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::field::{Field, settings};
 use crate::listing::listing;
 use crate::open::Open;
+use crate::parameter::Query;
 #[cfg(feature = "openapi")]
 use crate::schema;
 use crate::verbatim::Verbatim;
@@ -18,6 +19,17 @@ pub enum Priority {
     Low,
     Normal,
 }
+
+/// Selects the tenant of a group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(deny_unknown_fields)]
+pub struct TenantQuery {
+    /// By default the caller's tenant. Only operators and monitors may name another one.
+    pub tenant: Option<String>,
+}
+
+impl Query for TenantQuery {}
 
 /// The body of `POST /v1/tenants`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

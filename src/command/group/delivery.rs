@@ -321,7 +321,7 @@ pub fn set_paused(
     let group = &arguments.group;
     let brokers = arguments.connection.discover()?;
     // The setting is accepted for any name, so a misspelled one would appear to be paused or resumed.
-    let described = describe(&brokers, group)?;
+    let described = describe(&brokers, None, group)?;
     if is_paused && described.group_type != GroupType::Share {
         return Err(Failure::new(format!(
             "group {} is not a share group; to pause it, stop its consumers",

@@ -5,13 +5,14 @@ use std::thread;
 use std::time::Duration;
 
 use bytesize::ByteSize;
+use clap::Args;
 use corelog_api::groups::{Group, GroupType, PartitionLag, SharePartition, WithheldPartition};
 use corelog_api::share::Stall;
 use corelog_api::{Verbatim, operations};
 use corelog_client::admin::{AdminClient, AdminError};
 use corelog_tuning::quantity::pluralize;
 
-use super::GroupArguments;
+use crate::command::tenant::{TenantConnection, in_tenant};
 use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -21,21 +22,33 @@ use crate::units::format_duration_ms;
 /// A broker derives the net rate from two requests that are at least a second apart.
 const RATE_INTERVAL: Duration = Duration::from_millis(1_050);
 
-pub(super) fn run(arguments: &GroupArguments, output: &Output) -> Result<(), Failure> {
-    let brokers = arguments.connection.discover()?;
-    let mut group = describe(&brokers, &arguments.group)?;
+/// Arguments of `describe`.
+#[derive(Args, Debug)]
+pub struct DescribeArguments {
+    /// Group id.
+    #[arg(value_parser = crate::units::parse_id)]
+    group: String,
+    #[command(flatten)]
+    target: TenantConnection,
+}
+
+pub(super) fn run(arguments: &DescribeArguments, output: &Output) -> Result<(), Failure> {
+    let brokers = arguments.target.connection.discover()?;
+    let tenant = arguments.target.tenant.as_deref();
+    let mut group = describe(&brokers, tenant, &arguments.group)?;
     if group.catch_up_ms.is_none() && group.net_records_per_s.is_none() {
         thread::sleep(RATE_INTERVAL);
-        group = describe(&brokers, &arguments.group)?;
+        group = describe(&brokers, tenant, &arguments.group)?;
     }
     output.result(&group, |group| format_description(group))
 }
 
 pub(super) fn describe(
     brokers: &AdminClient,
+    tenant: Option<&str>,
     group: &str,
 ) -> Result<Verbatim<Group<'static>>, Failure> {
-    match brokers.call(&operations::describe_group(group).verbatim()) {
+    match brokers.call(&in_tenant(operations::describe_group(group), tenant).verbatim()) {
         Err(AdminError::Rejected(problem)) if problem.kind == "group_id_not_found" => {
             Err(Failure::new(format!(
                 "group {} does not exist; `corelog group list` shows the existing groups",

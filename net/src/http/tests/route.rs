@@ -1,5 +1,6 @@
 //! Tests for request routing.
 
+use corelog_api::TenantPage;
 use corelog_api::payloads::SignedToken;
 use proptest::prelude::*;
 
@@ -7,11 +8,12 @@ use super::super::limits::{
     BODY_BYTES_MAX, PAGE_SIZE_DEFAULT, PATH_BYTES_MAX, PUBLISH_BODY_BYTES_MAX, QUERY_BYTES_MAX,
     body_bytes_max,
 };
-use super::super::{Page, ROUTES, Route, RouteSpec, route};
+use super::super::{ROUTES, Route, RouteSpec, route};
 use super::required_query;
 
-fn first_page() -> Page {
-    Page {
+fn first_page() -> TenantPage {
+    TenantPage {
+        tenant: None,
         after: None,
         size: PAGE_SIZE_DEFAULT,
     }
@@ -150,7 +152,8 @@ fn names_are_percent_decoded_after_the_split() {
     assert_eq!(
         route("GET", "/v1/groups/a%2Fb%20%C3%A9%252F", None).unwrap(),
         Route::DescribeGroup {
-            group: "a/b é%2F".into()
+            group: "a/b é%2F".into(),
+            query: Default::default()
         }
     );
     assert!(matches!(
@@ -181,7 +184,8 @@ fn query_parameters_are_validated_per_route() {
     assert_eq!(
         route("GET", "/v1/topics", Some("page_token=a%2Bb+c&page_size=10")).unwrap(),
         Route::ListTopics {
-            page: Page {
+            page: TenantPage {
+                tenant: None,
                 after: Some("a+b c".into()),
                 size: 10
             }

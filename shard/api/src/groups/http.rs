@@ -8,7 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use corelog_api::TenantPage;
 use corelog_api::groups::JoinRequest;
+use corelog_api::tenants::TenantQuery;
 use corelog_engine::group::GroupProgress;
 use corelog_engine::metadata::Topic;
 use corelog_engine::rejection::Rejection;
@@ -22,7 +24,7 @@ use corelog_net::http::group::{
 };
 use corelog_net::http::group_settings::{ChangeGroupSettingsRequest, group_settings_response};
 use corelog_net::http::limits::ENTRY_BYTES;
-use corelog_net::http::{HttpResponse, Page, PageBuilder, Problem};
+use corelog_net::http::{HttpResponse, PageBuilder, Problem};
 use corelog_net::operations::groups::JoiningClient;
 use corelog_runtime::tenants::consume_budget;
 use corelog_wire::consumer_protocol::{Assignment, decode_assignment};
@@ -187,9 +189,10 @@ pub(crate) async fn leave_group(
 
 /// Lists one page of groups in name order.
 pub(crate) async fn list_groups(
-    context: &RequestContext,
-    page: &Page,
+    context: &mut RequestContext,
+    page: &TenantPage,
 ) -> Result<HttpResponse, Problem> {
+    context.service = context.service.viewing(page.tenant.as_deref())?;
     let mut builder = PageBuilder::new(page.size, GroupEntry::bytes);
     let visit = async |listing: GroupListing| {
         let topics = context.service.groups().listed_topics(&listing);
@@ -205,9 +208,11 @@ pub(crate) async fn list_groups(
 
 /// Describes the group's state, members and lag.
 pub(crate) async fn describe_group(
-    context: &RequestContext,
+    context: &mut RequestContext,
     group: &str,
+    query: &TenantQuery,
 ) -> Result<HttpResponse, Problem> {
+    context.service = context.service.viewing(query.tenant.as_deref())?;
     let description = context.service.groups().describe(group).await?;
     if description.state == GroupState::Dead {
         return Err(Rejection::GroupIdNotFound.into());

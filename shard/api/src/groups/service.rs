@@ -62,12 +62,7 @@ impl Groups<'_> {
             GroupAction::DeleteOffsets(..) => Some("delete_offsets"),
             _ => None,
         };
-        let sent = self.send_action(
-            self.service.principal().tenant_id,
-            group,
-            action,
-            audited_as,
-        );
+        let sent = self.send_action(self.service.viewed_tenant_id(), group, action, audited_as);
         async move { O::response(sent.await?).ok_or(Rejection::CoordinatorUnavailable) }
     }
 
@@ -290,7 +285,7 @@ impl Groups<'_> {
         }
         let mut topics = BTreeSet::from_iter(listing.topics.as_ref()?.iter().copied());
         service.shard.image(|image| {
-            let retry_topics = image.retry_topics_of(&service.principal().tenant, &listing.group);
+            let retry_topics = image.retry_topics_of(service.viewed_tenant(), &listing.group);
             let sources =
                 retry_topics.filter_map(|topic| Some(topic.subscription.as_ref()?.source));
             topics.extend(sources.take(GroupListing::TOPICS_MAX + 1));
@@ -309,7 +304,7 @@ impl Groups<'_> {
     fn subscribed_consumer_groups(self) -> BTreeMap<PartitionId, BTreeSet<String>> {
         let mut groups: BTreeMap<PartitionId, BTreeSet<String>> = BTreeMap::new();
         self.service.shard.image(|image| {
-            for topic in image.retry_topics_in(&self.service.principal().tenant) {
+            for topic in image.retry_topics_in(self.service.viewed_tenant()) {
                 if let Some(subscription) = &topic.subscription
                     && subscription.kind == SubscriptionKind::Consumer
                     && let Some(coordinator) = image.group_coordinator(&subscription.group)
@@ -349,7 +344,7 @@ impl Groups<'_> {
             IN_FLIGHT_REQUESTS_MAX,
             requests,
             |(coordinator, operation)| {
-                let tenant = self.service.principal().tenant_id;
+                let tenant = self.service.viewed_tenant_id();
                 let action = operation.clone().into_action();
                 let sent = self.send_to_coordinator(*coordinator, tenant, "", action);
                 async move { O::response(sent?.await?).ok_or(Rejection::CoordinatorUnavailable) }

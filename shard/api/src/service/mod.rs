@@ -33,10 +33,11 @@ mod metadata;
 use std::rc::Rc;
 
 use corelog_batch::payload::ObjectId;
+use corelog_engine::ids::TenantId;
 use corelog_engine::objects;
 use corelog_engine::partition::mirror::MirrorFence;
-use corelog_engine::rejection::Rejection;
-use corelog_engine::tenant::Principal;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::tenant::{Action, Principal};
 use corelog_net::operations::payloads::Grant;
 use corelog_store::Store;
 
@@ -56,6 +57,8 @@ pub struct Service {
     grant: Option<Rc<Grant>>,
     /// Set for the writes of a mirror to a group.
     pub(crate) fence: Option<Rc<MirrorFence>>,
+    /// The id and the name of another tenant whose topics and groups are described.
+    viewed: Option<Rc<(TenantId, String)>>,
 }
 
 impl Service {
@@ -68,6 +71,7 @@ impl Service {
             routing,
             grant: None,
             fence: None,
+            viewed: None,
         }
     }
 
@@ -92,6 +96,44 @@ impl Service {
         Self {
             routing,
             ..self.clone()
+        }
+    }
+
+    /// The service for the same principal that lists the topics and describes the groups of `tenant`, by default its own.
+    /// Only operators and monitors may name another one. This grants no access, because requests still carry the principal.
+    pub fn viewing(&self, tenant: Option<&str>) -> Result<Self, DetailedRejection> {
+        let Some(name) = tenant.filter(|name| *name != self.principal.tenant) else {
+            return Ok(self.clone());
+        };
+        self.authorize(Action::DescribeCluster)?;
+        let id =
+            self.with_registry(|registry| registry.require_tenant(name).map(|found| found.id))?;
+        Ok(Self {
+            viewed: Some(Rc::new((id, name.to_owned()))),
+            ..self.clone()
+        })
+    }
+
+    /// The id of the tenant that [`Self::viewing`] has selected.
+    pub fn viewed_tenant_id(&self) -> TenantId {
+        self.viewed
+            .as_deref()
+            .map_or(self.principal.tenant_id, |(id, _)| *id)
+    }
+
+    /// Its name.
+    pub fn viewed_tenant(&self) -> &str {
+        match self.viewed.as_deref() {
+            Some((_, name)) => name,
+            None => &self.principal.tenant,
+        }
+    }
+
+    /// The name by which the principal refers to a topic of that tenant.
+    pub fn viewed_topic(&self, topic: String) -> String {
+        match self.viewed.as_deref() {
+            Some((_, tenant)) => format!("{tenant}/{topic}"),
+            None => topic,
         }
     }
 

@@ -195,6 +195,10 @@ impl Service {
         match request.action.rules().access {
             Access::DescribeCluster => self.authorize(Action::DescribeCluster),
             Access::Offsets if !is_own => self.authorize(Action::DescribeCluster),
+            Access::Group(GroupAccess::Describe) | Access::Listing if !is_own => {
+                self.check_control_lease(false)?;
+                self.authorize(Action::DescribeCluster)
+            }
             _ if !is_own => Err(Rejection::GroupAuthorizationFailed),
             Access::Group(access) => require(access),
             Access::Offsets => require(GroupAccess::Describe),

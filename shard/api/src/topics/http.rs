@@ -5,6 +5,7 @@ pub mod schemas;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use corelog_api::TenantPage;
 use corelog_engine::catalog::Placement;
 use corelog_engine::controller::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::health::ClusterView;
@@ -22,7 +23,7 @@ use corelog_net::http::topics::{
     alter_topic_response, create_topic_response, describe_topic_response, expected_tag,
     list_topics_response, topic_settings_response, topic_usage, topic_usage_response,
 };
-use corelog_net::http::{HttpResponse, Listed, Page, Problem};
+use corelog_net::http::{HttpResponse, Listed, Problem};
 use corelog_runtime::tenants::collect_yielding;
 use futures_lite::future::zip;
 use hyper::header::IF_MATCH;
@@ -101,9 +102,10 @@ pub(crate) async fn change_topic(
 
 /// Internal topics are not listed.
 pub(crate) async fn list_topics(
-    context: &RequestContext,
-    page: &Page,
+    context: &mut RequestContext,
+    page: &TenantPage,
 ) -> Result<HttpResponse, Problem> {
+    context.service = context.service.viewing(page.tenant.as_deref())?;
     let mut topics = Vec::new();
     let mut settings_bytes = 0;
     let mut has_more = false;
@@ -133,9 +135,10 @@ pub(crate) async fn list_topics(
 
 /// Internal topics are not listed.
 pub(crate) async fn list_topic_usage(
-    context: &RequestContext,
-    page: &Page,
+    context: &mut RequestContext,
+    page: &TenantPage,
 ) -> Result<HttpResponse, Problem> {
+    context.service = context.service.viewing(page.tenant.as_deref())?;
     let size = page.size.min(USAGE_PAGE_TOPICS);
     let mut topics = Vec::new();
     let mut partition_count = 0;

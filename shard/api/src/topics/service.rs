@@ -120,7 +120,7 @@ impl Topics<'_> {
     ) -> Result<(), Rejection> {
         let mut after = after.to_owned();
         let mut step = |image: &Image| {
-            let Some(topic) = image.topic_after(&self.service.principal().tenant, &after) else {
+            let Some(topic) = image.topic_after(self.service.viewed_tenant(), &after) else {
                 return ControlFlow::Break(());
             };
             after.clone_from(&topic.name);

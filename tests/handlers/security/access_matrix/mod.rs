@@ -1,7 +1,8 @@
 //! Calls every Kafka API and HTTP route on each of three brokers as an anonymous client, as a user
 //! without the required ACL and as the admins of other tenants. No response may reveal data of the
 //! tenant `shop`, and its state must not change. Each request must then succeed with only the
-//! documented permissions, which shows that it was well-formed.
+//! documented permissions, which shows that it was well-formed. Operators and monitors see the topics
+//! and groups of `shop`, but none of its messages.
 
 mod http_cases;
 mod kafka_cases;
@@ -581,6 +582,64 @@ fn call_with_other_permissions(secured: &Secured, target: &Target) -> Vec<String
     failures
 }
 
+/// Returns a description of each response that is wrong for a caller who names `shop` from another tenant.
+fn call_across_tenants(secured: &Secured, target: &Target) -> Vec<String> {
+    let mut failures = Vec::new();
+    let mut expect = |user: &str, status: u16, method: &str, path: &str, body: &Value| {
+        for broker in 0..3 {
+            let response = wait::for_value(path, || {
+                let response = secured.request(broker, &secured.user(user), method, path, body);
+                (response.status != 503).then_some(response)
+            });
+            let text = String::from_utf8_lossy(&response.body);
+            if response.status != status || text.contains("hidden") != (status == 200) {
+                failures.push(format!(
+                    "{method} {path} as {user} on broker {broker}: {} {text}",
+                    response.status
+                ));
+            }
+        }
+    };
+    for view in ["topics", "usage/topics", "groups", "groups/members"] {
+        let path = format!("/v1/{view}?tenant=shop");
+        for user in [OWNER, OPERATOR, "monitor"] {
+            expect(user, 200, "GET", &path, &Value::Null);
+        }
+        for user in ["bank-admin", "default-admin"] {
+            expect(user, 403, "GET", &path, &Value::Null);
+        }
+    }
+    for user in [OPERATOR, "monitor"] {
+        for list in [
+            "leased/paused-keys?topic=shop/leased",
+            "wrong/dead-letters?topic=shop/wrong",
+        ] {
+            expect(
+                user,
+                403,
+                "GET",
+                &format!("/v1/groups/{list}"),
+                &Value::Null,
+            );
+        }
+        for case in target.cases() {
+            if let (Call::Http(method, path, body), Needs::Acls([("topic", "read" | "write")])) =
+                (&case.call, case.needs)
+                && let Some(rest) = path.strip_prefix("/v1/topics/")
+            {
+                expect(
+                    user,
+                    403,
+                    method,
+                    &format!("/v1/topics/shop%2F{rest}"),
+                    body,
+                );
+            }
+        }
+    }
+    failures
+}
+
 fn call_with_permission(secured: &Secured, mut target: Target) {
     let [mut probe, mut owner, mut operator] =
         ["probe", OWNER, OPERATOR].map(|user| Caller::new(secured, secured.user(user)));
@@ -658,6 +717,7 @@ fn every_api_and_route_enforces_its_permission() {
         ("shop", "probe", "user"),
         ("bank", "bank-admin", "admin"),
         ("default", "default-admin", "admin"),
+        ("default", "monitor", "monitor"),
     ] {
         secured.create_user(tenant, user, role);
     }
@@ -682,6 +742,7 @@ fn every_api_and_route_enforces_its_permission() {
     ] {
         failures.extend(call_without_permission(&secured, &target, user));
     }
+    failures.extend(call_across_tenants(&secured, &target));
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     wait::for_state(
         || (state(&secured), &before),
@@ -707,6 +768,7 @@ fn every_api_and_route_enforces_its_permission() {
             "cordon",
             "create_tenant",
             "alter_tenant",
+            "alter_quota_rule",
             "delete_tenant",
             "create_user",
             "alter_user",

@@ -56,6 +56,7 @@ pub(crate) async fn partition_lags(
             if !service.permits(Action::Topic(TopicAccess::Describe, &topic)) {
                 continue;
             }
+            let topic = service.viewed_topic(topic);
             for index in partitions {
                 consume_budget().await;
                 if let Ok(partition) = service.partitions().find(&topic, index) {
@@ -66,7 +67,7 @@ pub(crate) async fn partition_lags(
     }
     let shares = service
         .lag()
-        .share_statuses(service.principal().tenant_id, group)
+        .share_statuses(service.viewed_tenant_id(), group)
         .await;
     for partition in shares.keys() {
         offsets.entry(*partition).or_default();
@@ -84,7 +85,7 @@ pub(crate) async fn partition_lags(
     for (id, mut lag) in lags {
         consume_budget().await;
         if let Ok(stats) = &mut lag.stats {
-            stats.oldest_unread_ms = timestamps.remove(&id);
+            stats.oldest_unread_ms = timestamps.remove(&id).or(stats.oldest_unread_ms);
         }
         // Ignore the offsets of deleted topics.
         let name =
@@ -171,8 +172,17 @@ async fn skip_empty_offsets(service: &Service, group: &str, lags: &mut Lags) {
         .lag()
         .next_messages(&positions, SEARCHED_BACKLOGS_MAX);
     for (partition, next) in found.await {
-        lags.entry(partition)
-            .and_modify(|lag| lag.empty_until = Some(next.offset));
+        let Some(lag) = lags.get_mut(&partition) else {
+            continue;
+        };
+        lag.empty_until = Some(next.offset);
+        // An operator or a monitor who may not read the record still gets its age, as in the metrics.
+        if let Ok(stats) = &mut lag.stats
+            && service.sees_all_tenants()
+            && !service.permits_topic(TopicAccess::Read, partition.topic)
+        {
+            stats.oldest_unread_ms = next.timestamp_ms.and_then(|ms| ms.try_into().ok());
+        }
     }
 }
 
@@ -183,7 +193,7 @@ async fn net_rate(service: &Service, group: &str, lags: &Lags) -> Option<f64> {
         let total = topics.entry(id.topic).or_default();
         *total = total.saturating_add(lag.records(&lag.stats.ok()?));
     }
-    let tenant = service.principal().tenant_id;
+    let tenant = service.viewed_tenant_id();
     let observed = topics
         .into_iter()
         .map(|(topic, records)| ((tenant, group.to_owned(), topic), records));

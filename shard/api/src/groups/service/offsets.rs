@@ -107,7 +107,7 @@ impl Offsets<'_> {
 
     /// Returns a group's position in every partition of the topics that it has committed to.
     pub async fn positions(self, group: &str) -> Result<Positions, Rejection> {
-        self.positions_in(self.service.principal().tenant_id, group)
+        self.positions_in(self.service.viewed_tenant_id(), group)
             .await
     }
 

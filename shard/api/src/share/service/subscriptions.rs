@@ -246,7 +246,7 @@ impl Subscriptions<'_> {
         };
         self.service.shard.image(|image| {
             image
-                .retry_topics_of(&self.service.principal().tenant, group)
+                .retry_topics_of(self.service.viewed_tenant(), group)
                 .filter_map(entry)
                 .collect()
         })
