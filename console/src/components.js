@@ -207,7 +207,8 @@ function useTable({ columns: optionalColumns, rows, empty, pageSize = 50, rowKey
       </th>
     `;
   }
-  const cells = (row) => columns.map(([, cell, kind]) => html`<td class=${kind}>${cell(row)}</td>`);
+  const cells = (row) =>
+    columns.map(([heading, cell, kind]) => html`<td class=${kind} data-label=${heading}>${cell(row)}</td>`);
   const table = html`
     <div class="table" tabindex="0">
       <table>
