@@ -15,13 +15,13 @@ use corelog_api::dead_letters::{
 };
 use corelog_api::share::ErrorClass;
 use corelog_api::{Field, Operation, Verbatim, operations};
-use corelog_client::admin::AdminClient;
+use corelog_client::admin::{AdminClient, AdminError};
 use corelog_client::core::{ConsumerSettings, StartAt};
 use corelog_client::tokio::Consumer;
 use serde_json::json;
 
 use super::consume::parse_start;
-use super::group::SubscriptionArguments;
+use super::group::{SubscriptionArguments, SubscriptionFilter};
 use super::http_client::ConnectionArguments;
 use super::spool::Spool;
 use crate::escape::escape;
@@ -131,10 +131,19 @@ pub(super) fn parse_time(text: &str) -> Result<u64, &'static str> {
     }
 }
 
-/// Arguments of `list` and `show`.
+/// Arguments of `list`.
 #[derive(Args, Debug)]
 pub struct ListArguments {
-    /// Print at most this many dead letters.
+    #[command(flatten)]
+    subscriptions: SubscriptionFilter,
+    #[command(flatten)]
+    printed: Printed,
+}
+
+/// The dead letters that `list` and `show` print.
+#[derive(Args, Debug)]
+struct Printed {
+    /// Print at most this many dead letters of each group and topic.
     #[arg(short = 'n', long, default_value_t = 1_000)]
     max_records: usize,
     #[command(flatten)]
@@ -151,7 +160,9 @@ pub struct ShowArguments {
     #[arg(long, value_name = "FILE")]
     payload_file: Option<PathBuf>,
     #[command(flatten)]
-    list: ListArguments,
+    subscription: SubscriptionArguments,
+    #[command(flatten)]
+    printed: Printed,
 }
 
 /// Arguments of `redrive`.
@@ -215,9 +226,11 @@ pub struct ControlArguments {
 /// Runs the command.
 pub fn run(command: &DlqCommand, output: &Output) -> Result<(), Failure> {
     match command {
-        DlqCommand::List(arguments) => {
-            output.list(&dead_letters(arguments, output)?, dead_letter_table)
-        }
+        DlqCommand::List(arguments) => arguments.subscriptions.print(
+            output,
+            |brokers, group, topic| dead_letters(brokers, group, topic, &arguments.printed, output),
+            dead_letter_table,
+        ),
         DlqCommand::Show(arguments) => show(arguments, output),
         DlqCommand::Redrive(arguments) => redrive(arguments, output),
         DlqCommand::Correct(arguments) => correct(arguments, output),
@@ -228,21 +241,22 @@ pub fn run(command: &DlqCommand, output: &Output) -> Result<(), Failure> {
     }
 }
 
-fn dead_letters(arguments: &ListArguments, output: &Output) -> Result<Vec<Entry>, Failure> {
-    let SubscriptionArguments {
-        group,
-        topic,
-        connection,
-    } = &arguments.subscription;
-    let query = DeadLetterQuery::from(arguments.filter.selection(topic));
-    let limit = arguments.max_records;
+fn dead_letters(
+    brokers: &AdminClient,
+    group: &str,
+    topic: &str,
+    printed: &Printed,
+    output: &Output,
+) -> Result<Vec<Entry>, AdminError> {
+    let limit = printed.max_records;
     let mut entries = Vec::new();
-    let brokers = connection.discover()?;
     let decoder = SchemaDecoder::new(brokers.clone());
-    for (index, page) in brokers
-        .pages(operations::list_dead_letters(group, &query))
-        .enumerate()
-    {
+    let keys = printed.filter.keys(brokers, group, topic)?;
+    let pages = keys.into_iter().flat_map(|key| {
+        let query = DeadLetterQuery::from(printed.filter.selection(topic, key));
+        brokers.pages(operations::list_dead_letters(group, &query))
+    });
+    for (index, page) in pages.enumerate() {
         let page = page?;
         if index == 0 {
             note_pending(page.dead_letters_pending, output);
@@ -307,10 +321,13 @@ fn dead_letter_table(entries: &[Entry]) -> Table {
 }
 
 fn show(show: &ShowArguments, output: &Output) -> Result<(), Failure> {
-    let arguments = &show.list;
-    let entries = dead_letters(arguments, output)?;
+    let SubscriptionArguments {
+        group,
+        topic,
+        connection,
+    } = &show.subscription;
+    let entries = dead_letters(&connection.discover()?, group, topic, &show.printed, output)?;
     if entries.is_empty() {
-        let SubscriptionArguments { group, topic, .. } = &arguments.subscription;
         return Err(Failure::new(format!(
             "no dead letter matches; list them with `corelog dlq list {group} --topic {topic}`"
         )));
@@ -322,7 +339,7 @@ fn show(show: &ShowArguments, output: &Output) -> Result<(), Failure> {
                 entries.len()
             )));
         };
-        let spool = download_payload(arguments, entry, output)?;
+        let spool = download_payload(show, entry, output)?;
         if path == Path::new("-") {
             let mut out = io::stdout().lock();
             spool.for_each_chunk(|chunk| out.write_all(chunk))?;
@@ -338,7 +355,7 @@ fn show(show: &ShowArguments, output: &Output) -> Result<(), Failure> {
 
 /// Reads the value of a dead letter from its record in the dead-letter topic.
 fn download_payload(
-    arguments: &ListArguments,
+    arguments: &ShowArguments,
     entry: &DeadLetter,
     output: &Output,
 ) -> Result<Spool, Failure> {
@@ -352,7 +369,7 @@ fn download_payload(
         topic,
         connection,
     } = &arguments.subscription;
-    let topic = match &arguments.filter.dead_letter_topic {
+    let topic = match &arguments.printed.filter.dead_letter_topic {
         Some(former) => former.clone(),
         None => {
             let query = DeadLetterQuery {

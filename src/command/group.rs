@@ -2,6 +2,7 @@
 
 mod delivery;
 mod describe;
+mod subscriptions;
 
 use clap::{Args, Subcommand};
 use corelog_api::groups::{ResetRequest, ResetTarget};
@@ -37,8 +38,8 @@ pub enum GroupCommand {
     Pause(GroupArguments),
     /// Resume a paused share group.
     Resume(GroupArguments),
-    /// List the keys or partitions of a share group that wait for a failed message.
-    Paused(SubscriptionArguments),
+    /// List the keys or partitions of share groups that wait for a failed message.
+    Paused(SubscriptionFilter),
     /// Give up the failed message of a paused key or partition, so that its successors are delivered, or cancel a delayed message.
     Skip(delivery::SkipArguments),
     /// Give up the dead letters of all paused keys that match a filter.

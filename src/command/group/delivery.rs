@@ -9,8 +9,8 @@ use corelog_api::{Field, Verbatim, operations};
 use corelog_client::admin::{AdminClient, AdminError};
 use serde_json::json;
 
-use super::GroupArguments;
 use super::describe::describe;
+use super::{GroupArguments, SubscriptionFilter};
 use crate::command::dlq::parse_time;
 use crate::command::http_client::ConnectionArguments;
 use crate::command::topic::changed_settings;
@@ -101,16 +101,36 @@ pub struct SettingsArguments {
 }
 
 /// Lists the keys and partitions that wait for a failed or delayed message.
-pub fn paused(arguments: &SubscriptionArguments, output: &Output) -> Result<(), Failure> {
-    let brokers = arguments.connection.discover()?;
-    let query = PausedQuery::of(&arguments.topic);
-    let paused = brokers.list(operations::list_paused_keys(&arguments.group, &query))?;
-    output.list(&paused, |paused| {
-        paused_table(paused.iter().map(|entry| &**entry))
-    })
+pub fn paused(subscriptions: &SubscriptionFilter, output: &Output) -> Result<(), Failure> {
+    subscriptions.print(
+        output,
+        |brokers, group, topic| {
+            let decoder = SchemaDecoder::new(brokers.clone());
+            let paused = list_paused(brokers, group, topic)?.into_iter();
+            let decoded = paused.map(|entry| decoder.attach_key(topic, &key_of(&entry), entry));
+            Ok(decoded.collect())
+        },
+        |paused| {
+            let rows = paused.iter();
+            paused_table(rows.map(|entry| paused_row(entry, entry.message_key_decoded.as_ref())))
+        },
+    )
 }
 
-fn paused_table<'a>(paused: impl Iterator<Item = &'a PausedKey>) -> Table {
+fn list_paused(
+    brokers: &AdminClient,
+    group: &str,
+    topic: &str,
+) -> Result<Vec<Verbatim<PausedKey>>, AdminError> {
+    brokers.list(operations::list_paused_keys(group, &PausedQuery::of(topic)))
+}
+
+fn key_of(entry: &PausedKey) -> Key {
+    let text = entry.message_key.as_ref().and_then(Option::as_deref);
+    Key::new(text, entry.message_key_base64.as_deref())
+}
+
+fn paused_table(rows: impl Iterator<Item = [Cell; 8]>) -> Table {
     let header = [
         "KEY",
         "PARTITION",
