@@ -7,6 +7,7 @@
 
 mod avro;
 mod bounded_json;
+mod keys;
 mod protobuf;
 
 use std::cell::RefCell;
@@ -25,6 +26,7 @@ use corelog_client::admin::{AdminClient, AdminError};
 use serde::{Serialize, Serializer};
 use serde_json::{Value, json};
 
+pub use self::keys::Key;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::bytes_text;
@@ -261,6 +263,15 @@ impl SchemaDecoder {
                 message.payload.as_deref(),
                 message.payload_base64.as_deref(),
             ),
+            item,
+        }
+    }
+
+    /// Like [`Self::attach`], for an item that has only a key.
+    pub fn attach_key<T>(&self, topic: &str, key: &Key, item: T) -> WithDecoded<T> {
+        WithDecoded {
+            message_key_decoded: self.decode(topic, key.text.as_deref(), key.base64.as_deref()),
+            payload_decoded: None,
             item,
         }
     }

@@ -1,7 +1,7 @@
 // Shows keys and payloads in the Confluent framing as JSON: a zero byte, a schema id of four bytes, and the data.
 // The library of a format is loaded when its first message is shown.
 
-import { credentials, get, path } from "./api.js";
+import { credentials, get, path, post } from "./api.js";
 import { checkDepth } from "./schemas/limits.js";
 
 const HEADER_BYTES = 5;
@@ -12,6 +12,8 @@ const FAILURE_MS = 30_000;
 /** Limits the failed lookups in that time. Other binary data can look like frames with arbitrary ids. */
 const FAILURES_MAX = 100;
 const FAILURE_TIME_MS_MAX = 5_000;
+/** The `text` of a filter may have 1,024 bytes, and a character takes up to three. */
+const HINT_LENGTH_MAX = 341;
 
 function decodeJson(data) {
   const text = new TextDecoder("utf-8", { fatal: true }).decode(data);
@@ -109,3 +111,51 @@ export async function decodeField(topic, field) {
     return { schemaId, error: `invalid data: ${error.message}` };
   }
 }
+
+/** The longest string in a key that is typed as JSON or as a bare string, if a filter can have it as its `text`. */
+function hintOf(typed) {
+  const strings = [];
+  try {
+    JSON.parse(typed, (_, value) => typeof value === "string" && strings.push(value));
+  } catch {
+    strings.push(typed);
+  }
+  return strings.filter((text) => text.length <= HINT_LENGTH_MAX).sort((a, b) => b.length - a.length)[0];
+}
+
+/**
+ * Replaces the `message_key` of `filter` with the stored key that is shown like it, as src/schemas/keys.rs does. `scan(text)`
+ * yields pages of messages, and may omit those without `text`. Only the first is read unless one of its keys has a schema.
+ */
+export async function withStoredKey(topic, filter, scan) {
+  const typed = filter?.message_key;
+  if (typed === undefined) return filter;
+  const fieldOf = (message) => ({ text: message.message_key, base64: message.message_key_base64 });
+  const shown = async (message) => (await decodeField(topic, fieldOf(message)))?.json;
+  // After an error, the caller's own request reports it.
+  const { value: sample = [] } = await scan().next().catch(() => ({}));
+  if (!(await Promise.all(sample.map(shown))).some(Boolean)) return filter;
+  for (const hint of new Set([hintOf(typed), undefined])) {
+    const found = new Set();
+    for await (const messages of scan(hint)) {
+      const keys = await Promise.all(messages.map(shown));
+      const isMatch = (message, index) => message.message_key === typed || [typed, JSON.stringify(typed)].includes(keys[index]);
+      for (const message of messages.filter(isMatch)) found.add(btoa(String.fromCharCode(...toBytes(fieldOf(message)))));
+    }
+    if (found.size > 1) throw new Error(`Several keys are shown like this one. Select one in base64: ${[...found].slice(0, 10).join(", ")}`);
+    if (found.size === 1) return { ...filter, message_key: undefined, message_key_base64: [...found][0] };
+  }
+  return filter;
+}
+
+/** Like `withStoredKey`, among the messages of the topic in the time range of `filter`. */
+export const withKeyInTopic = (topic, filter, options) =>
+  withStoredKey(topic, filter, async function* (text) {
+    let cursor;
+    do {
+      const body = { filter: { text, from_ms: filter.from_ms, to_ms: filter.to_ms }, max_messages: 1_000, cursor };
+      const page = await post(path`v1/topics/${topic}/messages:search`, body, options);
+      yield page.messages;
+      cursor = page.next_cursor;
+    } while (cursor);
+  });

@@ -27,7 +27,7 @@ use super::spool::Spool;
 use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
-use crate::schemas::{SchemaDecoder, WithDecoded, decoded_text};
+use crate::schemas::{Key, SchemaDecoder, WithDecoded, decoded_text};
 use crate::signals::{runtime, stop_on_signal};
 use crate::table::{Table, bytes_text, cell, error_cell, optional_cell, time_cell};
 use crate::units::{counted, one_of};
@@ -105,15 +105,41 @@ struct Filter {
 }
 
 impl Filter {
-    fn selection(&self, topic: &str) -> Selection {
+    /// The stored keys of the group's dead letters that `--key` or `--key-base64` names.
+    fn keys(
+        &self,
+        brokers: &AdminClient,
+        group: &str,
+        topic: &str,
+    ) -> Result<Vec<Key>, AdminError> {
+        let query = DeadLetterQuery::from(self.selection(topic, Key::default()));
+        let listing = operations::list_dead_letters(group, &query);
+        let scan = |_: Option<&str>| {
+            let pages = brokers.pages(listing.clone()).map(|page| {
+                let entries = page?.verbatim_items().into_iter();
+                Ok(Vec::from_iter(entries.map(|entry| {
+                    Key::new(
+                        entry.message.message_key.as_deref(),
+                        entry.message.message_key_base64.as_deref(),
+                    )
+                })))
+            });
+            // A page is empty if it covers only the dead letters of other groups.
+            pages.filter(|page: &Result<Vec<Key>, _>| !page.as_ref().is_ok_and(Vec::is_empty))
+        };
+        let typed = Key::new(self.key.as_deref(), self.key_base64.as_deref());
+        SchemaDecoder::new(brokers.clone()).stored_keys(topic, typed, scan)
+    }
+
+    fn selection(&self, topic: &str, key: Key) -> Selection {
         Selection {
             topic: topic.to_owned(),
             dead_letter_topic: self.dead_letter_topic.clone(),
-            message_key: self.key.clone(),
-            message_key_base64: self.key_base64.clone(),
+            message_key: key.text,
+            message_key_base64: key.base64,
             error_class: self.error_class,
-            from_ms: self.since,
-            to_ms: self.until,
+            from_ms: self.from,
+            to_ms: self.to,
             partition: self.partition,
             from_offset: self.offset.or(self.from_offset),
             to_offset: self
@@ -146,8 +172,6 @@ struct Printed {
     /// Print at most this many dead letters of each group and topic.
     #[arg(short = 'n', long, default_value_t = 1_000)]
     max_records: usize,
-    #[command(flatten)]
-    subscription: SubscriptionArguments,
     #[command(flatten)]
     filter: Filter,
 }
@@ -460,12 +484,13 @@ fn redrive(arguments: &RedriveArguments, output: &Output) -> Result<(), Failure>
         topic,
         connection,
     } = &arguments.subscription;
+    let brokers = connection.discover()?;
+    let key = Key::only(arguments.filter.keys(&brokers, group, topic)?)?;
     let request = RedriveRequest {
         shadow_group: arguments.shadow_group.clone(),
         rate_per_s: Some(arguments.rate),
-        ..arguments.filter.selection(topic).into()
+        ..arguments.filter.selection(topic, key).into()
     };
-    let brokers = connection.discover()?;
     if arguments.dry_run {
         let preview = brokers.call(&operations::preview_redrive(group, request).verbatim())?;
         note_pending(Some(preview.dead_letters_pending), output);
@@ -500,7 +525,8 @@ fn correct(arguments: &CorrectArguments, output: &Output) -> Result<(), Failure>
     result.map_err(|error| Failure::io(path.display(), &error))?;
 
     let brokers = connection.discover()?;
-    let query = DeadLetterQuery::from(arguments.filter.selection(topic));
+    let key = Key::only(arguments.filter.keys(&brokers, group, topic)?)?;
+    let query = DeadLetterQuery::from(arguments.filter.selection(topic, key));
     let mut found = Vec::new();
     for page in brokers.pages(operations::list_dead_letters(group, &query)) {
         let entries = page?.verbatim_items().into_iter();

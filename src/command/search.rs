@@ -23,7 +23,7 @@ use super::http_client::ConnectionArguments;
 use super::record_format::{HttpRecord, RecordFormat};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
-use crate::schemas::SchemaDecoder;
+use crate::schemas::{Key, SchemaDecoder};
 use crate::signals::stop_on_signal;
 use crate::units::{counted, format_time, one_of, parse_duration_ms};
 
@@ -90,7 +90,7 @@ pub struct SearchArguments {
 }
 
 impl SearchArguments {
-    fn filter(&self) -> MessageFilter {
+    fn filter(&self, key: Key) -> MessageFilter {
         let header = |text: &String| match text.split_once('=') {
             Some((name, value)) => HeaderFilter {
                 name: name.to_owned(),
@@ -102,8 +102,8 @@ impl SearchArguments {
             },
         };
         MessageFilter {
-            message_key: self.key.clone(),
-            message_key_base64: self.key_base64.clone(),
+            message_key: key.text,
+            message_key_base64: key.base64,
             message_id: self.message_id.clone(),
             headers: self.header.iter().map(header).collect(),
             text: self.text.clone(),
@@ -122,14 +122,19 @@ pub fn run(arguments: &SearchArguments, output: &Output) -> Result<(), Failure> 
     } else {
         arguments.format.clone().map(RecordFormat::for_stdout)
     };
+    let decoder = SchemaDecoder::new(client.clone());
+    let typed = Key::new(arguments.key.as_deref(), arguments.key_base64.as_deref());
+    let times = (arguments.from, arguments.to);
+    let key = decoder.key_in_topic(&arguments.topic, &typed, times, *output)?;
     let mut searcher = Searcher {
         arguments,
+        filter: arguments.filter(key),
         client: &client,
         output,
         stop: stop_on_signal()?,
         has_prefix: chosen.is_none(),
         format: chosen.unwrap_or_else(RecordFormat::escaped_lines),
-        decoder: SchemaDecoder::new(client.clone()),
+        decoder,
         printed: 0,
     };
     if arguments.follow {
@@ -141,6 +146,7 @@ pub fn run(arguments: &SearchArguments, output: &Output) -> Result<(), Failure> 
 
 struct Searcher<'a> {
     arguments: &'a SearchArguments,
+    filter: MessageFilter,
     client: &'a AdminClient,
     output: &'a Output,
     stop: StopRequest,
@@ -160,7 +166,7 @@ impl Searcher<'_> {
         let arguments = self.arguments;
         let client = self.client;
         let request = SearchRequest {
-            filter: Some(arguments.filter()),
+            filter: Some(self.filter.clone()),
             partitions: Some(arguments.partition.clone()).filter(|list| !list.is_empty()),
             all_partitions: Some(arguments.all_partitions),
             max_lateness_ms: arguments.max_lateness,
@@ -226,7 +232,7 @@ impl Searcher<'_> {
             });
             let request = ReadRequest {
                 positions: positions.collect(),
-                filter: Some(arguments.filter()),
+                filter: Some(self.filter.clone()),
                 isolation: arguments.isolation,
                 envelope: Some(arguments.envelope),
                 max_wait_ms: Some(FOLLOW_WAIT_MS),

@@ -12,7 +12,7 @@ use super::http_client::ConnectionArguments;
 use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
-use crate::schemas::{SchemaDecoder, decoded_text};
+use crate::schemas::{Key, SchemaDecoder, decoded_text};
 use crate::units::format_time;
 
 /// Arguments of `trace`.
@@ -59,9 +59,13 @@ pub struct TraceArguments {
 pub fn run(arguments: &TraceArguments, output: &Output) -> Result<(), Failure> {
     let topic = &arguments.topic;
     check_own_topic(topic)?;
+    let client = arguments.connection.discover()?;
+    let decoder = SchemaDecoder::new(client.clone());
+    let typed = Key::new(arguments.key.as_deref(), arguments.key_base64.as_deref());
+    let key = decoder.key_in_topic(topic, &typed, (arguments.from, arguments.to), *output)?;
     let request = TraceRequest {
-        message_key: arguments.key.clone(),
-        message_key_base64: arguments.key_base64.clone(),
+        message_key: key.text,
+        message_key_base64: key.base64,
         message_id: arguments.message_id.clone(),
         partition: arguments.partition,
         offset: arguments.offset,
@@ -71,8 +75,6 @@ pub fn run(arguments: &TraceArguments, output: &Output) -> Result<(), Failure> {
         group: arguments.group.clone(),
         cursor: None,
     };
-    let client = arguments.connection.discover()?;
-    let decoder = SchemaDecoder::new(client.clone());
     let flags = arguments.connection.to_flags();
     let bar = output.progress(Some(100), Unit::Fraction);
     let mut notes = BTreeSet::new();
@@ -120,7 +122,7 @@ fn add_connection_flags(message: &mut TracedMessage, flags: &[String]) {
 }
 
 /// Inserts `flags` right after the name of the command, because its arguments may contain `--`.
-fn with_flags(command: &str, flags: &[String]) -> String {
+pub(super) fn with_flags(command: &str, flags: &[String]) -> String {
     let name = command.split(' ').nth(1);
     let name_words = if name == Some("trace") { 2 } else { 3 };
     let accepts_http = name != Some("transaction");

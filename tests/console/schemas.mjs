@@ -12,7 +12,7 @@ const FIRST_HOSTILE_ID = 10_000;
 /** Joins the parts of a text in hostile_frames.json. A part is a string, or a count and the parts to repeat. */
 const expand = (parts) => parts.map((part) => (Array.isArray(part) ? expand(part.slice(1)).repeat(part[0]) : part)).join("");
 
-await run(async ({ page, api, open, follow, see, click, dialog }) => {
+await run(async ({ page, api, open, follow, see, click, fill, card, dialog }) => {
   await open("topics");
   await follow("t");
   await follow("Messages");
@@ -29,6 +29,19 @@ await run(async ({ page, api, open, follow, see, click, dialog }) => {
   await see("Open an offset to see the message");
   await click("Open offset 1 of partition 0");
   await see("9007199254740993", dialog);
+
+  await page.keyboard.press("Escape");
+
+  // A key is found as it is shown.
+  await fill("Key", "order-7");
+  await click("Filter");
+  await click("Redrive matching…");
+  await see("1 dead letter", dialog);
+  await page.keyboard.press("Escape");
+  await open("topic", { topic: "t", tab: "search", key: "order-7" });
+  await see(`${cases.length} found`);
+  await open("topic", { topic: "t", tab: "trace", key: '"order-7"' });
+  await card("Partition 0, offset 1").waitFor();
 
   const decode = async (base64) => (await import("/console/src/schemas.js")).decodeField("t", { base64 });
   for (const { name, frame, json, error } of cases) {

@@ -136,6 +136,65 @@ fn commands_show_frames_as_json_or_give_the_reason() {
 }
 
 #[test]
+fn keys_are_found_as_they_are_shown() {
+    let (broker, cases) = start(true);
+    let valid = Vec::from_iter(cases.iter().filter(|case| case.get("json").is_some()));
+    let settings = json!({ "name": "k", "partitions": 3, "settings": { "corelog.order": "key" } });
+    broker
+        .http()
+        .unwrap()
+        .post("/v1/topics", &settings)
+        .unwrap();
+    let messages = valid
+        .iter()
+        .map(|case| json!({ "message_key_base64": case["frame"], "payload": "order-7" }));
+    let publish = |messages: Value| {
+        let body = json!({ "messages": messages });
+        let mut http = broker.http().unwrap();
+        http.post("/v1/topics/k/messages:publish", &body).unwrap();
+    };
+    publish(messages.collect());
+    for case in &valid {
+        let found = json_lines(&run(
+            &broker,
+            &format!("search k --json -k {}", case["json"]),
+        ));
+        assert_eq!(found.len(), 1, "{}", case["name"]);
+        assert_eq!(found[0]["key_decoded"]["json"], case["json"]);
+    }
+    let count = |arguments: &str| json_lines(&run(&broker, &format!("{arguments} --json"))).len();
+    assert_eq!(count("search k -k order-8"), 0);
+    assert_eq!(count("trace k -k order-7"), 1);
+
+    let mut failed = 0;
+    wait::until("all keys have failed", || {
+        let mut http = broker.http().unwrap();
+        let fetch = json!({ "topic": "k", "lease_ms": 600_000 });
+        let fetched = http.post("/v1/groups/g/messages:fetch", &fetch).unwrap();
+        for message in fetched["messages"].as_array().unwrap() {
+            let nack = json!({ "receipts": [message["receipt"]], "error_class": "permanent" });
+            http.post("/v1/groups/g/messages:nack", &nack).unwrap();
+            failed += 1;
+        }
+        failed == valid.len() && count("dlq list") == failed
+    });
+    assert_eq!(count("dlq list -k order-7"), 1);
+    let paused = String::from_utf8(run(&broker, "group paused").stdout).unwrap();
+    assert!(paused.contains(r#"{"size":1}"#), "{paused}");
+    assert_eq!(count(r#"group skip g -t k -k {"size":1}"#), 1);
+    let redrive = json_lines(&run(&broker, "dlq redrive g -t k -k order-7 --json"));
+    assert_eq!(redrive[0]["progress"]["redriven"], 1);
+
+    publish(json!([{ "message_key": "order-7", "payload": "plain" }]));
+    let error = String::from_utf8(try_run(&broker, "search k -k order-7").stderr).unwrap();
+    let first = cases[0]["frame"].as_str().unwrap();
+    assert!(
+        error.contains("2 different keys") && error.contains(first),
+        "{error}"
+    );
+}
+
+#[test]
 fn damaged_frames_do_not_stop_the_consumer() {
     let (broker, cases) = start(true);
     let mut messages = Vec::new();

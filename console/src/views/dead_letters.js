@@ -18,6 +18,7 @@ import {
 } from "../components.js";
 import * as format from "../format.js";
 import { usePermissions } from "../permissions.js";
+import { withStoredKey } from "../schemas.js";
 import { isDenied, useAction, useForm, usePoll } from "../state.js";
 import { parseTime } from "../units.js";
 import { topicsOf } from "./groups.js";
@@ -245,9 +246,18 @@ function DeadLetterList({ group, topic, filter, onRedrive, onDenied }) {
 function DeadLetterSearch({ group, topic, onRedrive, onDenied }) {
   const [filter, setFilter] = useState({});
   const [form, bind] = useForm({ key: "", errorClass: "", from: "" });
-  const search = useAction(() => {
+  async function* scan() {
+    let page_token;
+    do {
+      const page = await get(path`v1/groups/${group.group}/dead-letters`, { query: { topic, page_token } });
+      if (page.dead_letters.length > 0) yield page.dead_letters;
+      page_token = page.next_page_token;
+    } while (page_token);
+  }
+  const search = useAction(async () => {
     const from_ms = form.from ? parseTime(form.from) : undefined;
-    setFilter({ message_key: form.key || undefined, error_class: form.errorClass || undefined, from_ms });
+    const typed = { message_key: form.key || undefined, error_class: form.errorClass || undefined, from_ms };
+    setFilter(await withStoredKey(topic, typed, scan));
   });
   const isFiltered = Object.values(filter).some((value) => value !== undefined);
   const redrive = html`<button onClick=${() => onRedrive(filter)}>Redrive ${isFiltered ? "matching" : "all"}…</button>`;

@@ -1,6 +1,8 @@
 // The form that selects messages for a search, a trace or the live tail. Its values are parameters of the page's URL.
 
+import { useRef, useState } from "../../vendor/hooks.js";
 import { Choice, ErrorNotice, Field, html } from "../components.js";
+import { withKeyInTopic } from "../schemas.js";
 import { link, useAction, useForm } from "../state.js";
 import { parseTime } from "../units.js";
 
@@ -23,7 +25,7 @@ function parseHeader(text) {
 }
 
 /** Converts the parameters to a `filter` of the API. An age counts from now. */
-export const toFilter = ({ key, encoding, id, header, text, from, to }) => ({
+const toFilter = ({ key, encoding, id, header, text, from, to }) => ({
   [encoding === "base64" ? "message_key_base64" : "message_key"]: key || undefined,
   message_id: id || undefined,
   headers: header ? [parseHeader(header)] : undefined,
@@ -33,6 +35,13 @@ export const toFilter = ({ key, encoding, id, header, text, from, to }) => ({
 });
 
 export const hasFilter = (parameters) => MESSAGE_FIELDS.some((name) => parameters[name]);
+
+/** Returns a function that resolves to the filter of `parameters`, if any. All pages need the same one, so it is built once. */
+export function useMessageFilter(topic, parameters) {
+  const [typed] = useState(() => (hasFilter(parameters) ? toFilter(parameters) : undefined));
+  const stored = useRef();
+  return async (options) => (stored.current ??= await withKeyInTopic(topic.name, typed, options));
+}
 
 function Form({ parameters, fields, verb, validate, onRepeat }) {
   const initial = Object.fromEntries(fields.map((name) => [name, parameters[name] ?? ""]));

@@ -5,7 +5,7 @@ import { get, path, post } from "../api.js";
 import { Badge, Card, ErrorNotice, Field, Loaded, Warnings, html } from "../components.js";
 import * as format from "../format.js";
 import { isDenied, link, useForm, usePoll } from "../state.js";
-import { FilterForm, MESSAGE_FIELDS, hasFilter, toFilter } from "./filter.js";
+import { FilterForm, MESSAGE_FIELDS, hasFilter, useMessageFilter } from "./filter.js";
 import { MessageTable, describeError } from "./message.js";
 
 const PAGE_MESSAGES = 50;
@@ -146,7 +146,7 @@ async function advance(topic, positions, filter, signal) {
 }
 
 function FilteredTail({ topic, parameters }) {
-  const [filter] = useState(() => (hasFilter(parameters) ? toFilter(parameters) : undefined));
+  const getFilter = useMessageFilter(topic, parameters);
   const [isRunning, setRunning] = useState(true);
   const [tail, setTail] = useState({ messages: [], skipped: 0, warnings: [] });
   const positions = useRef(new Map());
@@ -159,7 +159,8 @@ function FilteredTail({ topic, parameters }) {
     let timer;
     async function step() {
       try {
-        const page = await advance(latest.current, positions.current, filter, controller.signal);
+        const { signal } = controller;
+        const page = await advance(latest.current, positions.current, await getFilter({ signal }), signal);
         const { messages, skipped, warnings, isBehind } = page;
         messages.sort(newestFirst);
         setTail((old) => ({
@@ -193,7 +194,7 @@ function FilteredTail({ topic, parameters }) {
   `;
   const skipped = tail.skipped > 0 ? `. ${format.plural(tail.skipped, "message")} skipped to keep up` : "";
   return html`
-    <${Card} title="Live tail" note="The last ${TAIL_MESSAGES} ${filter ? "matches" : "messages"}, newest first${skipped}" actions=${actions}>
+    <${Card} title="Live tail" note="The last ${TAIL_MESSAGES} ${hasFilter(parameters) ? "matches" : "messages"}, newest first${skipped}" actions=${actions}>
       <${FilterForm} parameters=${parameters} fields=${MESSAGE_FIELDS} verb="Filter" />
       <${ErrorNotice} error=${tail.error} />
       <${Warnings} items=${tail.warnings} />

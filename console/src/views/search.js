@@ -5,7 +5,7 @@ import { path, post, stringify } from "../api.js";
 import { Badge, Card, Empty, ErrorNotice, Meter, Notice, Warnings, html } from "../components.js";
 import * as format from "../format.js";
 import { link } from "../state.js";
-import { FilterForm, MESSAGE_FIELDS, hasFilter, toFilter } from "./filter.js";
+import { FilterForm, MESSAGE_FIELDS, hasFilter, useMessageFilter } from "./filter.js";
 import { MessageTable, describeError } from "./message.js";
 
 /** A scan pauses once the page holds this much. */
@@ -92,10 +92,9 @@ export const ScopeNotice = ({ scan, topic, parameters }) =>
   <//>`;
 
 function Results({ topic, parameters }) {
-  // All pages must have the same filter, so an age is converted only once.
-  const [filter] = useState(() => toFilter(parameters));
+  const getFilter = useMessageFilter(topic, parameters);
   const [scan, progress] = useScan(async (cursor, options) => {
-    const body = { filter, all_partitions: parameters.partitions === "all", cursor };
+    const body = { filter: await getFilter(options), all_partitions: parameters.partitions === "all", cursor };
     const page = await post(path`v1/topics/${topic.name}/messages:search`, body, options);
     return { ...page, warnings: page.errors.map(describeError) };
   });

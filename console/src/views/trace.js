@@ -6,7 +6,7 @@ import { Badge, Card, Confirmation, Empty, Name, Warnings, html, usePages } from
 import * as format from "../format.js";
 import { usePermissions } from "../permissions.js";
 import { link } from "../state.js";
-import { FilterForm, toFilter } from "./filter.js";
+import { FilterForm, useMessageFilter } from "./filter.js";
 import { Key, transactionBadge } from "./message.js";
 import { ScopeNotice, useScan } from "./search.js";
 
@@ -109,10 +109,10 @@ function TracedMessage({ topic, message }) {
 }
 
 function Results({ topic, parameters }) {
-  const [filter] = useState(() => toFilter(parameters));
+  const getFilter = useMessageFilter(topic, parameters);
   const { partition, offset, group } = parameters;
   const [scan, progress] = useScan(async (cursor, options) => {
-    const subject = offset ? { partition: Number(partition), offset: BigInt(offset) } : filter;
+    const subject = offset ? { partition: Number(partition), offset: BigInt(offset) } : await getFilter(options);
     const body = { ...subject, group, all_partitions: parameters.partitions === "all", cursor };
     const page = await post(path`v1/topics/${topic.name}/messages:trace`, body, options);
     return { ...page, warnings: page.notes };

@@ -1,5 +1,8 @@
 //! `group pause|resume|paused|skip|skip-matching|settings`.
 
+use std::cell::OnceCell;
+use std::iter::once;
+
 use clap::Args;
 use corelog_api::groups::{ChangeGroupSettingsRequest, GroupType};
 use corelog_api::share::{
@@ -17,7 +20,8 @@ use crate::command::topic::changed_settings;
 use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::table::{Cell, Severity, Table, bytes_text, cell, error_cell, time_cell};
+use crate::schemas::{Decoded, Key, SchemaDecoder, decoded_text};
+use crate::table::{Cell, Severity, Table, cell, error_cell, time_cell};
 use crate::units::{counted, format_time, one_of, parse_setting};
 
 /// A group and one of its topics.
@@ -141,10 +145,10 @@ fn paused_table(rows: impl Iterator<Item = [Cell; 8]>) -> Table {
         "RETRY",
         "ERROR",
     ];
-    Table::new(header, paused.map(paused_row))
+    Table::new(header, rows)
 }
 
-fn paused_row(entry: &PausedKey) -> [Cell; 8] {
+fn paused_row(entry: &PausedKey, decoded: Option<&Decoded>) -> [Cell; 8] {
     let key = entry.message_key.as_ref().and_then(Option::as_deref);
     let retry = match (&entry.waits_for, entry.retry_at_ms) {
         (Some(source), _) => cell(format!(
@@ -161,8 +165,9 @@ fn paused_row(entry: &PausedKey) -> [Cell; 8] {
         (None, _) if entry.attempts == 0 => cell("(delayed)"),
         _ => error_cell(&entry.error),
     };
+    let base64 = entry.message_key_base64.as_deref();
     [
-        cell(bytes_text(key, entry.message_key_base64.as_deref())),
+        cell(decoded_text(decoded, key, base64)),
         cell(entry.partition),
         cell(entry.offset),
         cell(entry.attempts),
@@ -180,16 +185,26 @@ pub fn skip(arguments: &SkipArguments, output: &Output) -> Result<(), Failure> {
         topic,
         connection,
     } = &arguments.subscription;
+    let brokers = connection.discover()?;
+    // The listing needs all partitions, but the skip needs only one.
+    let paused = OnceCell::new();
+    let paused = || paused.get_or_init(|| list_paused(&brokers, group, topic).unwrap_or_default());
+    let scan = |_: Option<&str>| once(Ok(paused().iter().map(|entry| key_of(entry)).collect()));
+    let typed = Key::new(arguments.key.as_deref(), arguments.key_base64.as_deref());
+    let key = Key::only(SchemaDecoder::new(brokers.clone()).stored_keys(topic, typed, scan)?)?;
     let field = |key: &Option<String>| key.clone().map_or(Field::Absent, Field::from);
     let request = SkipRequest {
         topic: topic.clone(),
-        message_key: field(&arguments.key),
-        message_key_base64: field(&arguments.key_base64),
+        message_key: field(&key.text),
+        message_key_base64: field(&key.base64),
         partition: arguments.partition,
         offset: arguments.offset,
     };
-    let brokers = connection.discover()?;
-    let located = match find_blocking_message(&brokers, arguments) {
+    let blocking = match arguments.offset {
+        Some(_) => None,
+        None => find_blocking_message(paused(), &key, arguments.partition),
+    };
+    let located = match blocking {
         Some(message) => skip_located(&brokers, group, &request, message)?,
         None => None,
     };
@@ -210,32 +225,21 @@ pub fn skip(arguments: &SkipArguments, output: &Output) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The partition and the offset of the message to skip, if the arguments have no offset and match one paused key.
-fn find_blocking_message(brokers: &AdminClient, arguments: &SkipArguments) -> Option<(u32, u64)> {
-    if arguments.offset.is_some() {
-        return None;
-    }
-    let SubscriptionArguments { group, topic, .. } = &arguments.subscription;
-    // The listing needs all partitions, but the skip needs only one.
-    let listing = operations::list_paused_keys(group, &PausedQuery::of(topic));
-    let mut paused = brokers.list(listing).ok()?;
+/// The partition and the offset of the message to skip, if `key` and `partition` match one paused key.
+fn find_blocking_message(
+    paused: &[Verbatim<PausedKey>],
+    key: &Key,
+    partition: Option<u32>,
+) -> Option<(u32, u64)> {
+    let mut paused = Vec::from_iter(paused);
     paused.retain(|entry| {
-        let has_key = match (&arguments.key, &arguments.key_base64) {
-            (Some(_), _) => entry.message_key.as_ref() == Some(&arguments.key),
-            (_, Some(_)) => entry.message_key_base64 == arguments.key_base64,
-            (None, None) => true,
-        };
-        has_key
+        (*key == Key::default() || *key == key_of(entry))
             && entry.waits_for.is_none()
-            && arguments
-                .partition
-                .is_none_or(|partition| partition == entry.partition)
+            && partition.is_none_or(|partition| partition == entry.partition)
     });
     // The dead letter of a key precedes its gaps.
     paused.dedup_by(|later, first| {
-        later.lost > 0
-            && (later.partition, &later.message_key) == (first.partition, &first.message_key)
-            && arguments.key.is_some()
+        later.lost > 0 && later.partition == first.partition && *key != Key::default()
     });
     match paused.as_slice() {
         [entry] => Some((entry.partition, entry.offset)),
@@ -322,7 +326,9 @@ pub fn skip_matching(arguments: &SkipMatchingArguments, output: &Output) -> Resu
             break;
         }
     }
-    output.list(&keys, |keys| paused_table(keys.iter()))?;
+    output.list(&keys, |keys| {
+        paused_table(keys.iter().map(|entry| paused_row(entry, None)))
+    })?;
     let verb = if request.dry_run {
         "dry run: would skip"
     } else {
