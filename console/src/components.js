@@ -288,11 +288,12 @@ export function Dialog({ title, onClose, isWide, children }) {
   `;
 }
 
-/** A form that calls `perform`, and closes if that succeeds. */
+export const STAY_OPEN = Symbol("stay open");
+
+/** A form that calls `perform`, and closes if that succeeds with a result other than `STAY_OPEN`. */
 export function FormDialog({ title, verb, perform, isDangerous, isBlocked, onClose, children }) {
   const action = useAction(async () => {
-    await perform();
-    onClose();
+    if ((await perform()) !== STAY_OPEN) onClose();
   });
   return html`
     <${Dialog} title=${title} onClose=${onClose}>

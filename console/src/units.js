@@ -77,12 +77,15 @@ const unitOf = (name) => name.split(/[._]/).find((word) => ["bytes", "ms", "us"]
 
 /** Describes the forms that a setting accepts, if it has a unit. */
 export const settingHint = (name) =>
-  unitOf(name) && `Enter ${unitOf(name) === "bytes" ? SIZE_EXAMPLES : DURATION_EXAMPLES}. A plain number is in ${unitOf(name)}.`;
+  unitOf(name) && `Enter ${unitOf(name) === "bytes" ? SIZE_EXAMPLES : DURATION_EXAMPLES}.`;
 
-/** Converts a size or a duration to the plain number that the API takes. Values such as `-1` stay unchanged. */
+/** Converts a size or a duration to the plain number that the API takes. Values such as `0` and `-1` stay unchanged. */
 export function parseSetting(name, value) {
   const [unit, text] = [unitOf(name), value.trim()];
-  if (!unit || isInteger(text) || !/^\d/.test(text)) return text;
+  if (!unit || text === "0" || !/^[\d+]/.test(text)) return text;
+  if (unit !== "bytes" && isInteger(text)) {
+    throw new Error(`A duration needs a unit, such as ${text}ms, ${text}s, ${text}min, ${text}h or ${text}d`);
+  }
   return String(unit === "bytes" ? parseSize(text) : parseDuration(text, unit));
 }
 

@@ -1,12 +1,14 @@
 //! `topic`: commands for topics.
 
 mod changes;
+mod confirmation;
 mod describe;
 
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use corelog_api::operations;
-use corelog_api::topics::CreateTopicRequest;
+use corelog_api::topics::{CreateTopicRequest, PreviewDeletionRequest};
+use serde::Serialize;
 use serde_json::json;
 
 pub use self::changes::changed_settings;
@@ -34,9 +36,9 @@ pub enum TopicCommand {
     Alter(AlterArguments),
     /// Delete the oldest records of a topic, regardless of its retention.
     DeleteRecords(DeleteRecordsArguments),
-    /// Delete a topic and all its records.
+    /// Delete topics and all their records.
     #[command(visible_alias = "rm")]
-    Delete(NameArguments),
+    Delete(DeleteArguments),
     /// Publish records, like `corelog publish`.
     Produce(publish::PublishArguments),
     /// Print records, like `corelog consume`.
@@ -69,7 +71,19 @@ fn parse_count_or_default<T: TryFrom<i64>>(text: &str) -> Result<T, &'static str
     }
 }
 
-/// Arguments of `describe` and `delete`.
+/// Arguments of `delete`.
+#[derive(Args, Debug)]
+pub struct DeleteArguments {
+    /// Topic names. An operator can name another tenant's topic as TENANT/TOPIC.
+    #[arg(required = true, value_name = "TOPIC")]
+    topics: Vec<String>,
+    #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
+    connection: ConnectionArguments,
+}
+
+/// Arguments of `describe`.
 #[derive(Args, Debug)]
 pub struct NameArguments {
     /// Topic name. An operator can name another tenant's topic as TENANT/TOPIC.
@@ -106,19 +120,30 @@ fn create(arguments: &CreateArguments, output: &Output) -> Result<(), Failure> {
             .collect(),
     };
     let brokers = arguments.connection.discover()?;
+    for_each_topic(&arguments.topics, "create", output, |name| {
+        request.name = name.to_owned();
+        Ok(brokers.call(&operations::create_topic(&request).verbatim())?)
+    })
+}
+
+/// Applies `change` to every topic, also after a failure, and prints the results. `verb` is `create` or `delete`.
+fn for_each_topic<T: Serialize>(
+    topics: &[String],
+    verb: &str,
+    output: &Output,
+    mut change: impl FnMut(&str) -> Result<T, Failure>,
+) -> Result<(), Failure> {
     let mut errors = Vec::new();
-    // A closed pipe must not prevent the creation of the remaining topics.
+    // A closed pipe must not prevent the change of the remaining topics.
     let mut printed = Ok(());
-    for name in &arguments.topics {
-        request.name.clone_from(name);
-        match brokers.call(&operations::create_topic(&request).verbatim()) {
-            Ok(topic) => {
-                printed = printed.and(output.result(&topic, |_| format!("created topic {name}")))
+    for name in topics {
+        match change(name) {
+            Ok(result) => {
+                printed = printed.and(output.result(&result, |_| format!("{verb}d topic {name}")));
             }
-            Err(error) => errors.push(format!(
-                "failed to create topic {name}: {}",
-                Failure::from(error).message
-            )),
+            Err(Failure { message, .. }) => {
+                errors.push(format!("failed to {verb} topic {name}: {message}"));
+            }
         }
     }
     if errors.is_empty() {
@@ -150,13 +175,12 @@ pub fn list(target: &TenantConnection, output: &Output) -> Result<(), Failure> {
     })
 }
 
-fn delete(arguments: &NameArguments, output: &Output) -> Result<(), Failure> {
-    let topic = &arguments.topic;
-    arguments
-        .connection
-        .discover()?
-        .call(&operations::delete_topic(topic))?;
-    output.result(&json!({ "topic": topic, "status": "deleted" }), |_| {
-        format!("deleted topic {topic}")
+fn delete(arguments: &DeleteArguments, output: &Output) -> Result<(), Failure> {
+    let brokers = arguments.connection.discover()?;
+    let everything = PreviewDeletionRequest::default();
+    for_each_topic(&arguments.topics, "delete", output, |topic| {
+        arguments.confirmation.ask(&brokers, topic, &everything)?;
+        brokers.call(&operations::delete_topic(topic))?;
+        Ok(json!({ "topic": topic, "status": "deleted" }))
     })
 }

@@ -30,7 +30,11 @@ await run(async ({ page, api, send, open, follow, see, seeAll, click, fill, choo
     [["retention.ms", "1h30m"], "5400000"],
     [["retention.ms", "1.1s"], "1100"],
     [["retention.ms", "-1"], "-1"],
-    [["retention.ms", "9223372036854775807"], "9223372036854775807"],
+    [["retention.ms", "9223372036854775807ms"], "9223372036854775807"],
+    [["retention.ms", "7"], null],
+    [["retention.ms", "+7"], null],
+    [["retention.ms", "0"], "0"],
+    [["retention.bytes", "7"], "7"],
     [["retention.ms", "500us"], null],
     [["retention.ms", "1h30"], null],
     [["retention.ms", "1M"], null],
@@ -69,8 +73,10 @@ await run(async ({ page, api, send, open, follow, see, seeAll, click, fill, choo
   await fill("Value", "2 fortnights");
   await click("Save");
   await see("Expected a duration", dialog);
+  await fill("Value", "7");
+  await click("Save");
+  await see("needs a unit", dialog);
   await fill("Value", "36h");
-  await see("deleted permanently", dialog);
   await submit("Save");
   await change("retention.bytes", "1GiB");
   await change("retention.bytes", null);
@@ -86,6 +92,18 @@ await run(async ({ page, api, send, open, follow, see, seeAll, click, fill, choo
   const commit = (letter) => ({ topic: "orders", offsets: [{ partition: 0, offset: letter === "z" ? 0 : 50 }] });
   const letters = [..."abcdefghijklmnopqrstz"];
   await Promise.all(letters.map((letter) => api("POST", `groups/group-${letter}/offsets:commit`, commit(letter))));
+  await click("Change retention.ms");
+  await fill("Value", "0");
+  await click("Save");
+  await see("deletes up to 50 messages", dialog);
+  await see("Group group-z has not processed 50 of them", dialog);
+  assert.equal((await settings())["retention.ms"], "129600000");
+  await click("Cancel", dialog);
+  await click("Change cleanup.policy");
+  await choose("Value", "compact,delete");
+  await click("Save");
+  await submit("Save and delete messages");
+  await change("cleanup.policy", null);
   await follow("Topics");
   await seeAll("td:first-child", ["audit", "orders"]);
   await until("a rate", async () => (await publish()) && /[1-9][\d,]*\/s/.test(await row("orders").innerText()));

@@ -233,13 +233,13 @@ fn broker_without_a_partition_gets_one() {
 #[test]
 fn deleted_records_and_topics_are_losses_that_are_reported_once() {
     let (broker, mut canary, count) = after_clean_run();
-    let delete = format!("corelog topic delete-records {NAME} --partition 0 --before latest");
+    let delete = format!("corelog topic delete-records {NAME} --partition 0 --before latest --yes");
     readme::run(&delete, &broker.kafka_address());
     let first = canary.run("", &["deleted"]);
     assert_eq!(first["losses"]["deleted"], count);
 
     readme::run(
-        &format!("corelog topic delete {NAME}"),
+        &format!("corelog topic delete {NAME} --yes"),
         &broker.kafka_address(),
     );
     let second = canary.run("", &["commit", "missing"]);

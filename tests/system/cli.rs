@@ -352,18 +352,115 @@ fn delete_records_removes_only_earlier_offsets() {
         assert_eq!(rejected.status.code(), Some(2), "{stderr}");
     }
 
-    let starts = shell.run_json("topic delete-records orders --partition 0 --before 2");
+    let starts = shell.run_json("topic delete-records orders --partition 0 --before 2 -y");
     assert_eq!(starts[0]["log_start_offset"], 2);
     let read = shell.run("consume orders --from earliest --exit-at-end", "");
     assert!(read.contains("three") && !read.contains("two"), "{read}");
 
-    let past_the_end = shell.run_failing("topic delete-records orders --partition 0 --before 9");
+    let past_the_end = shell.run_failing("topic delete-records orders --partition 0 --before 9 -y");
     assert!(
         past_the_end.contains("shows the valid offsets"),
         "{past_the_end}"
     );
-    let all = shell.run_json("topic delete-records orders --before latest");
+    let all = shell.run_json("topic delete-records orders --before latest -y");
     assert_eq!(all[0]["log_start_offset"], 3);
+}
+
+#[test]
+fn deletion_of_messages_needs_a_confirmation() {
+    let shell = Shell::start();
+    shell.run("topic create orders empty -p 1", "");
+    shell.run("publish orders", "one\ntwo\nthree\n");
+    shell.run("group reset billing --topic orders --to 1", "");
+    let refused = shell.run_failing("topic alter orders -c retention.ms=7");
+    assert!(refused.contains("needs a unit"), "{refused}");
+    for (change, messages, unprocessed) in [
+        ("alter orders -c retention.ms=0", 3, 2),
+        ("delete-records orders -p 0 --before 2", 2, 1),
+        ("delete orders empty", 3, 2),
+    ] {
+        let refused = shell.run_failing(&format!("topic {change}"));
+        let loss = format!("up to {messages} messages");
+        let group = format!("group billing has not processed {unprocessed} of them");
+        for expected in [&loss, &group, "--yes"] {
+            assert!(refused.contains(expected), "{refused}");
+        }
+    }
+    assert_eq!(shell.setting("orders", "retention.ms"), "86400000");
+    // Only the empty topic was deleted.
+    assert_eq!(shell.run_json("topic list").len(), 1);
+
+    for (answer, remaining) in [("n", 1), ("y", 0)] {
+        let script = format!("echo {answer} | script -qc \"$0 topic delete orders\" /dev/null");
+        let printed = crate::readme::run(&script, &shell.broker.kafka_address());
+        assert!(printed.contains("Continue? [y/N]"), "{printed}");
+        assert_eq!(shell.run_json("topic list").len(), remaining);
+    }
+}
+
+#[test]
+fn named_profiles_switch_between_clusters() {
+    let shells = [Shell::start(), Shell::start()];
+    let [first, second] = shells.each_ref().map(|shell| shell.broker.kafka_address());
+    let home = Scratch::new("profiles").unwrap();
+    let try_run = |arguments: &str| {
+        let mut command = offline_command(arguments);
+        command.env_clear().env("HOME", home.path());
+        command.output().unwrap()
+    };
+    let run = |arguments: &str| {
+        let output = try_run(arguments);
+        assert!(output.status.success(), "{arguments}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    run(&format!("profile create east -b {first}"));
+    run(&format!("profile create west -b {second}"));
+    run("profile use east");
+    run("topic create in-east");
+    run("profile use west");
+    run("topic create in-west");
+    assert!(run("ls --profile east").contains("in-east"));
+    assert!(!run("ls").contains("in-east"));
+    assert!(run("profile list --json").contains(r#""name":"west","current":true"#));
+    for invalid in ["use north", "create east", "create ../east"] {
+        let output = try_run(&format!("profile {invalid}"));
+        assert_eq!(output.status.code(), Some(2), "{output:?}");
+    }
+
+    // The settings of the current profile never reach other brokers.
+    run(&format!("profile create secured -b {second} --tls"));
+    run("profile use secured");
+    assert!(run(&format!("ls -b {first}")).contains("in-east"));
+    run("profile delete secured");
+    assert!(!run("profile list").contains('*'));
+}
+
+#[test]
+fn debug_bundle_has_the_reports_of_the_brokers_that_respond() {
+    let shell = Shell::start();
+    let scratch = Scratch::new("bundle").unwrap();
+    let file = scratch.path().join("bundle.tar.gz").display().to_string();
+    let address = shell.broker.http_address();
+    let bundle = format!("debug bundle --file {file} --http 127.0.0.1:1,{address}");
+    let result = &shell.run_json(&bundle)[0];
+    assert_eq!(result["brokers"], 1, "{result}");
+    assert_eq!(result["errors"].as_array().unwrap().len(), 1, "{result}");
+    let extract = |pattern: &str| {
+        let mut tar = Command::new("tar");
+        let output = tar
+            .args(["--wildcards", "-xzOf", &file, pattern])
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    assert!(extract("*/metrics.txt").contains("corelog_build_info"));
+    assert!(extract("*/settings.json").contains("default_retention_ms"));
+    let broker: Value = extract("*/broker.json").parse().unwrap();
+    assert_eq!(broker["settings"]["zone"], r#""a""#);
+    assert!(broker["log"].to_string().contains("INFO"), "{broker}");
+    assert!(extract("*/summary.json").contains("127.0.0.1:1"));
+    assert!(shell.run_failing(&bundle).contains("exists"));
 }
 
 #[test]

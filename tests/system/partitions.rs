@@ -81,7 +81,10 @@ fn stale_publishes_are_rejected_or_recognized_as_duplicates() {
 
     let compact = json!({ "settings": { "cleanup.policy": "compact" } });
     assert_eq!(change(&fixture, compact.clone())["type"], "invalid_config");
-    crate::readme::run("corelog topic delete-records t --before latest", &bootstrap);
+    crate::readme::run(
+        "corelog topic delete-records t --before latest --yes",
+        &bootstrap,
+    );
     wait::until("the cutover expires", || cutover()["offset"] == 0);
     wait::until("compaction is allowed", || {
         change(&fixture, compact.clone())["name"] == "t"

@@ -12,15 +12,16 @@ import {
   Name,
   Notice,
   RowButton,
+  STAY_OPEN,
   Table,
   html,
   useFilter,
 } from "../components.js";
+import { describeLoss } from "../deletion.js";
 import { useForm, usePoll } from "../state.js";
 import { formatSetting, parseSetting, settingHint } from "../units.js";
 
 const INTERVAL_MS = 5_000;
-const RETENTION_SETTINGS = ["retention.ms", "retention.bytes"];
 const VALUE_NAMES = new Map([
   ["", "empty"],
   ["9223372036854775807", "no limit"],
@@ -34,7 +35,7 @@ function useChoices(schema, name) {
 
 /**
  * Edits `setting`, which is `{ name, value, description }`, and calls `save` with the plain value. If `removal` labels that
- * choice, the user can also save null. `warn(value)` may return the consequence of a value.
+ * choice, the user can also save null. If `warn(value)` resolves to a warning, the user must confirm it.
  */
 export function ValueDialog({ setting, schema, removal, save, warn, onClose, children }) {
   const { name, value, description } = setting;
@@ -42,18 +43,22 @@ export function ValueDialog({ setting, schema, removal, save, warn, onClose, chi
   const [isChecked, setChecked] = useState(false);
   const isRemoved = isChecked && Boolean(removal);
   const choices = useChoices(schema, name);
-  const chosen = () => (isRemoved ? null : parseSetting(name, form.value));
-  let warning;
-  try {
-    warning = warn?.(chosen());
-  } catch {
-    // The value may be incomplete. Saving reports the error.
+  const [asked, ask] = useState(null);
+  const entered = isRemoved ? null : form.value;
+  // A warning applies only to the value that it was given for.
+  const warning = asked?.entered === entered && asked?.warning;
+  async function perform() {
+    const chosen = isRemoved ? null : parseSetting(name, form.value);
+    const consequence = !warning && (await warn?.(chosen));
+    if (!consequence) return save(chosen);
+    ask({ entered, warning: consequence });
+    return STAY_OPEN;
   }
   const input = { ...bind("value"), disabled: isRemoved };
   const hint = settingHint(name);
   return html`
-    <${FormDialog} title="Change ${name}" verb="Save" perform=${() => save(chosen())} isDangerous=${Boolean(warning)}
-      onClose=${onClose}>
+    <${FormDialog} title="Change ${name}" verb=${warning ? "Save and delete messages" : "Save"} perform=${perform}
+      isDangerous=${Boolean(warning)} onClose=${onClose}>
       ${description && html`<p>${description}</p>`}
       ${children}
       ${
@@ -109,16 +114,6 @@ function SettingsCard({ poll, note, editor }) {
   `;
 }
 
-function deletionWarning({ name, value: current }, value) {
-  if (value === current) return null;
-  if (name === "cleanup.policy") return "Another policy can delete messages permanently.";
-  if (!RETENTION_SETTINGS.includes(name)) return null;
-  if (value === null) return "If the default is lower, the messages beyond it are deleted permanently.";
-  const limit = (text) => (Number(text) < 0 ? Infinity : Number(text));
-  const isLower = value !== "" && limit(value) < limit(current);
-  return isLower && `This lowers the limit to ${formatSetting(name, value)}. The messages beyond it are deleted permanently.`;
-}
-
 export function TopicSettings({ topic, may }) {
   const url = path`v1/topics/${topic.name}`;
   async function load(signal) {
@@ -129,7 +124,7 @@ export function TopicSettings({ topic, may }) {
   const editor = (setting, onClose) => html`
     <${ValueDialog} setting=${setting} schema="TopicSettingChanges" removal=${!setting.is_default && "Use the default"}
       save=${(value) => patch(url, { settings: { [setting.name]: value } }).then(poll.reload)}
-      warn=${(value) => deletionWarning(setting, value)} onClose=${onClose} />
+      warn=${(value) => describeLoss(topic.name, { settings: { [setting.name]: value } })} onClose=${onClose} />
   `;
   return html`<${SettingsCard} poll=${poll} note="The values in effect" editor=${may("topic", "alter_configs") && editor} />`;
 }

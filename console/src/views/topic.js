@@ -18,6 +18,7 @@ import {
   isMirrored,
   numberColumn,
 } from "../components.js";
+import { describeLoss } from "../deletion.js";
 import * as format from "../format.js";
 import { usePermissions } from "../permissions.js";
 import { link, usePoll } from "../state.js";
@@ -124,6 +125,12 @@ const TABS = [
 const MirrorNotice = () =>
   html`<${Notice}>This topic is a read-only mirror. It rejects publishes until it is promoted.<//>`;
 
+/** What the deletion of the topic would delete. */
+function Loss({ topic }) {
+  const poll = usePoll(async () => ({ loss: await describeLoss(topic, {}) }), [topic], null);
+  return html`<${Loaded} poll=${poll}>${({ loss }) => loss && html`<${Notice} tone="warning">${loss}<//>`}<//>`;
+}
+
 export function Topic({ parameters }) {
   const name = parameters.topic;
   const previous = useRef();
@@ -143,6 +150,7 @@ export function Topic({ parameters }) {
   const deletion = html`
     <${ConfirmButton} title="Delete this topic?" verb="Delete topic" phrase=${name} perform=${remove}>
       <p>This deletes <strong><${Name} value=${name} length=${400} /></strong> and all of its messages permanently.</p>
+      <${Loss} topic=${name} />
     <//>
   `;
   const href = (tab) => link("topic", { topic: name, tab });

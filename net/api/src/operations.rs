@@ -134,6 +134,15 @@ operations! {
         document: [forwarded().errors(&[404, 416])],
     }
 
+    /// Estimate what a deletion or a change of settings would delete.
+    PreviewDeletion: POST "/v1/topics/{topic}/messages:preview-deletion" {
+        call: preview_deletion(topic: String),
+        body: Json(topics::PreviewDeletionRequest),
+        response: 200 topics::DeletionPreview,
+        priority: Admin, memory: Unpaged, quota: Cpu,
+        document: [optional_body().forwarded().errors(&[404, 409, 507])],
+    }
+
     /// Read messages from given offsets, without a group.
     ReadMessages: POST "/v1/topics/{topic}/messages:read" {
         call: read_messages(topic: String),

@@ -360,6 +360,42 @@ pub enum DeleteStatus {
     Rejected,
 }
 
+/// The body of `messages:preview-deletion`. Without settings and offsets, it describes the deletion of the topic.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct PreviewDeletionRequest {
+    /// Settings to change, by name. Null restores the broker's default.
+    #[serde(default, deserialize_with = "settings")]
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::TopicSettingChanges))]
+    pub settings: BTreeMap<String, Option<String>>,
+    /// The offsets of `messages:delete`, instead of settings.
+    #[serde(default)]
+    pub offsets: Vec<DeleteBefore>,
+}
+
+/// What would be deleted. The counts are upper bounds, because they include offsets without a message.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct DeletionPreview {
+    pub messages: u64,
+    /// The estimated size of one replica of the messages.
+    pub bytes: u64,
+    /// The affected partitions that the counts omit.
+    pub unavailable_partitions: u32,
+    /// The groups that have not processed all of the messages, the one that is furthest behind first.
+    pub groups: Vec<UnprocessedMessages>,
+    /// Whether there may be further such groups, which the caller may not describe or the broker has not examined.
+    pub has_unknown_groups: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct UnprocessedMessages {
+    pub group: String,
+    pub messages: u64,
+}
+
 listing!(TopicUsageList, topics: TopicUsage, next_page_token);
 listing!(TopicList<'static>, topics: Topic<'static>, next_page_token);
 listing!(DeleteMessagesResponse, offsets: DeleteResult);

@@ -1,5 +1,5 @@
 //! `POST /v1/topics/{topic}/messages:delete`: deletes the oldest messages of partitions ahead of
-//! retention.
+//! retention. `messages:preview-deletion` estimates the effect of that, and of other changes that delete messages.
 
 use std::collections::BTreeMap;
 
@@ -34,6 +34,39 @@ pub fn validate_deletion(
         return Err(Problem::invalid("offsets must not be empty"));
     }
     Ok(offsets)
+}
+
+/// The change whose effect `messages:preview-deletion` estimates.
+#[derive(Debug)]
+pub enum PreviewedChange {
+    /// The deletion of the topic.
+    DeleteTopic,
+    /// The deletion of the messages below these offsets.
+    DeleteMessages(BTreeMap<PartitionIndex, Offset>),
+    /// New values of settings, or `None` for the default.
+    Settings(Vec<(String, Option<String>)>),
+}
+
+/// Returns the change to preview.
+///
+/// # Errors
+/// 400 if the body has both settings and offsets, or as for [`validate_deletion`].
+pub fn validate_deletion_preview(
+    body: api::PreviewDeletionRequest,
+) -> Result<PreviewedChange, Problem> {
+    let api::PreviewDeletionRequest { settings, offsets } = body;
+    match (settings.is_empty(), offsets.is_empty()) {
+        (true, true) => Ok(PreviewedChange::DeleteTopic),
+        (true, false) => validate_deletion(api::DeleteMessagesRequest { offsets })
+            .map(PreviewedChange::DeleteMessages),
+        (false, true) => Ok(PreviewedChange::Settings(settings.into_iter().collect())),
+        (false, false) => Err(Problem::invalid("specify settings or offsets, not both")),
+    }
+}
+
+/// Returns 200 with the preview.
+pub fn deletion_preview_response(preview: &api::DeletionPreview) -> HttpResponse {
+    HttpResponse::json(200, preview)
 }
 
 /// Returns 200 with the new log start offset of each partition and the `failed` count. If all

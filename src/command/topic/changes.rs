@@ -4,13 +4,15 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use corelog_api::topics::{
-    ChangeTopicRequest, DeleteBefore, DeleteMessagesRequest, Topic, TopicDescription,
+    ChangeTopicRequest, DeleteBefore, DeleteMessagesRequest, PreviewDeletionRequest, Topic,
+    TopicDescription,
 };
 use corelog_api::{Verbatim, operations};
 use corelog_client::admin::AdminClient;
 use corelog_client::batch::{SlotRange, SlotTable};
 use serde::Serialize;
 
+use super::confirmation::{Confirmation, describe_loss};
 use crate::command::http_client::ConnectionArguments;
 use crate::command::no_such_partition;
 use crate::failure::Failure;
@@ -46,6 +48,8 @@ pub struct AlterArguments {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
     connection: ConnectionArguments,
 }
 
@@ -60,6 +64,8 @@ pub struct DeleteRecordsArguments {
     /// First offset to keep, or `latest` to delete all records.
     #[arg(long, value_name = "OFFSET|latest", value_parser = parse_before)]
     before: Bound,
+    #[command(flatten)]
+    confirmation: Confirmation,
     #[command(flatten)]
     connection: ConnectionArguments,
 }
@@ -109,10 +115,20 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
         validate_only: dry_run,
     };
 
+    if !request.settings.is_empty() {
+        let change = PreviewDeletionRequest {
+            settings: request.settings.clone(),
+            offsets: Vec::new(),
+        };
+        if !dry_run {
+            arguments.confirmation.ask(&brokers, topic, &change)?;
+        } else if let Some(loss) = describe_loss(&brokers, topic, &change)? {
+            output.note(&loss);
+        }
+    }
+
     // Only a warning depends on the description, so a principal that may not read it can still alter the topic.
     let describe = || brokers.call(&operations::describe_topic(topic));
-    let had_unchecked_records =
-        !request.settings.is_empty() && describe().is_ok_and(has_unchecked_records);
     let retention = request.settings.get(RETENTION);
     let previous_retention_ms = retention.and_then(|_| retention_ms(&brokers, topic));
     let grows = request.partitions.is_some() || !request.move_slots.is_empty();
@@ -280,6 +296,11 @@ pub fn delete_records(arguments: &DeleteRecordsArguments, output: &Output) -> Re
     let brokers = arguments.connection.discover()?;
     let description = brokers.call(&operations::describe_topic(topic))?;
     let offsets = deletions(arguments, &description)?;
+    let change = PreviewDeletionRequest {
+        settings: BTreeMap::new(),
+        offsets: offsets.clone(),
+    };
+    arguments.confirmation.ask(&brokers, topic, &change)?;
     let results = brokers.list(operations::delete_messages(
         topic,
         &DeleteMessagesRequest { offsets },

@@ -28,6 +28,51 @@ fn tombstone_behind_a_pause_is_delivered_after_the_redrive() {
 }
 
 #[test]
+fn preview_counts_the_messages_that_groups_have_not_processed() {
+    let fixture = Fixture::zones();
+    fixture.create_topic("t", 1, json!({}));
+    let old = json!({ "payload": "old", "created_at_ms": 1_000 });
+    let new = json!({ "payload": "new" });
+    fixture.publish_json("t", json!([old, old, old, new]));
+    let leased = fixture.lease("workers", "t", 4);
+    fixture.ack("workers", &leased[..2]);
+    for (group, offset) in [("behind", 1), ("done", 4)] {
+        let commit = json!({ "topic": "t", "offsets": [{ "partition": 0, "offset": offset }] });
+        fixture.post(&format!("/v1/groups/{group}/offsets:commit"), commit);
+    }
+    let change = |name: &str, value: &str| json!({ "settings": { name: value } });
+    let below = |offset: u64| json!({ "offsets": [{ "partition": 0, "offset": offset }] });
+    let both = [("behind", 3), ("workers", 2)];
+    for (body, messages, groups) in [
+        (json!({}), 4, &both[..]),
+        (change("cleanup.policy", "compact"), 4, &both),
+        (change("retention.bytes", "0"), 4, &both),
+        (
+            change("retention.ms", "3600000"),
+            3,
+            &[("behind", 2), ("workers", 1)],
+        ),
+        (below(2), 2, &[("behind", 1)]),
+        (below(1), 1, &[]),
+        (change("retention.ms", "-1"), 0, &[]),
+        (change("retention.bytes", "1000000"), 0, &[]),
+        (change("compression.type", "zstd"), 0, &[]),
+    ] {
+        let preview = fixture.post("/v1/topics/t/messages:preview-deletion", body.clone());
+        let groups = groups
+            .iter()
+            .map(|(group, count)| json!({ "group": group, "messages": count }));
+        assert_eq!(preview["messages"], messages, "{body}: {preview}");
+        assert_eq!(preview["groups"], Value::from_iter(groups), "{body}");
+        assert_eq!(preview["has_unknown_groups"], false, "{body}");
+    }
+    assert_eq!(
+        fixture.get("/v1/topics/t")["settings"].get("retention.ms"),
+        None
+    );
+}
+
+#[test]
 fn deletion_purges_the_buffers_and_the_lanes_of_a_group() {
     let fixture = Fixture::zones();
     fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));

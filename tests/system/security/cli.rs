@@ -284,7 +284,7 @@ fn commands_manage_tenants_users_acls_and_quotas() {
     );
     shell.run(
         "corelog user alter bob --admin
-         corelog topic delete orders --profile bob.toml
+         corelog topic delete orders --yes --profile bob.toml
          corelog user alter bob --no-password",
     );
     shell.fails("corelog whoami --profile bob.toml", "password");

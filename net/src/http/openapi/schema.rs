@@ -125,6 +125,7 @@ fn add_request_limits(schemas: &mut Value) {
         ("FetchRequest", "topics", 0..=TOPICS_MAX),
         ("JoinRequest", "topics", 1..=TOPICS_MAX),
         ("MessageFilter", "headers", 0..=FILTER_HEADERS_MAX),
+        ("PreviewDeletionRequest", "offsets", 0..=PARTITIONS_MAX),
         ("PublishRequest", "messages", 1..=PUBLISH_MESSAGES_MAX),
         ("ReadRequest", "positions", 1..=PARTITIONS_MAX),
         ("ResetRequest", "partitions", 1..=PARTITIONS_MAX),

@@ -4,7 +4,7 @@ use super::super::acls::{requested_acls, requested_filters};
 use super::super::cluster::ClusterChange;
 use super::super::config::ChangeConfigRequest;
 use super::super::dead_letters::{DeadLetterQuery, validate_dead_letter};
-use super::super::deletion::validate_deletion;
+use super::super::deletion::{validate_deletion, validate_deletion_preview};
 use super::super::drives::DriveChange;
 use super::super::fetch::{validate_fetch, validate_read};
 use super::super::group::{validate_heartbeat, validate_join, validate_leave};
@@ -68,6 +68,7 @@ fn validate_body(route: &Route, body: &str) -> Result<(), Problem> {
             parse_body::<ChangeGroupSettingsRequest>(body).map(drop)
         }
         Route::DeleteMessages { .. } => validate_deletion(parse_body(body)?).map(drop),
+        Route::PreviewDeletion { .. } => validate_deletion_preview(parse_body(body)?).map(drop),
         Route::Publish { parameters, .. } => {
             let body = if parameters.is_empty() {
                 parse_body(body)?

@@ -37,6 +37,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
             Acls(&[("topic", "delete")]),
             json!({ "offsets": [{ "partition": 0, "offset": 1 }] }),
         ),
+        "preview_deletion" => (Acls(&[("topic", "delete")]), json!({})),
         "create_upload" => (
             Acls(&[("topic", "write")]),
             json!({ "size": 1, "sha256": "0".repeat(64) }),

@@ -243,7 +243,7 @@ async fn oldest_unread_timestamps(
 }
 
 /// Estimates the size of both tiers. Local records that are already uploaded count once.
-fn retained_bytes(log: &PartitionDescription) -> u64 {
+pub(super) fn retained_bytes(log: &PartitionDescription) -> u64 {
     let Some(remote) = log.remote else {
         return log.log_bytes;
     };

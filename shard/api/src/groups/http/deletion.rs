@@ -1,0 +1,282 @@
+//! `POST /v1/topics/{topic}/messages:preview-deletion`: what a change would delete, and which groups still need it.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use corelog_api::topics::{DeletionPreview, UnprocessedMessages};
+use corelog_engine::controller::TopicChange;
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::metadata::{Isolation, OffsetQuery, TopicSettings};
+use corelog_engine::rejection::Rejection;
+use corelog_engine::request::{FindOffset, GroupListing, PartitionDescription};
+use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
+use corelog_net::http::deletion::{
+    PreviewedChange, deletion_preview_response, validate_deletion_preview,
+};
+use corelog_net::http::{HttpResponse, Problem};
+use corelog_runtime::tenants::consume_budget;
+
+use super::lag::{combine, retained_bytes};
+use crate::http::context::RequestContext;
+use crate::service::Service;
+
+/// Maximum number of groups that are examined, because each costs a request to its coordinator and its retry logs.
+const GROUPS_MAX: usize = 100;
+
+/// The settings whose change can delete messages.
+const DELETING_SETTINGS: [&str; 4] = [
+    "cleanup.policy",
+    "remote.storage.enable",
+    "retention.bytes",
+    "retention.ms",
+];
+
+/// The part of each partition that would be deleted, as a log that ends at the first offset that remains.
+type Prefixes = BTreeMap<PartitionId, PartitionDescription>;
+
+/// Which messages of a partition a change deletes.
+enum Extent {
+    All,
+    Below(BTreeMap<PartitionIndex, Offset>),
+    /// Those beyond the limits that the change lowers.
+    Beyond {
+        age_ms: Option<u64>,
+        bytes: Option<u64>,
+        drops_remote_tier: bool,
+    },
+}
+
+impl Extent {
+    /// `None` if the new settings keep everything that the old ones keep.
+    fn of_settings(old: &TopicSettings, new: &TopicSettings) -> Option<Self> {
+        if new.is_compacted() && !old.is_compacted() {
+            return Some(Self::All);
+        }
+        let lowered =
+            |old: Option<u64>, new: Option<u64>| new.filter(|new| old.is_none_or(|old| *new < old));
+        let age_ms = lowered(old.retention().ms, new.retention().ms);
+        let bytes = lowered(old.retention().bytes, new.retention().bytes);
+        let drops_remote_tier = old.is_tiered() && !new.is_tiered();
+        (age_ms.is_some() || bytes.is_some() || drops_remote_tier).then_some(Self::Beyond {
+            age_ms,
+            bytes,
+            drops_remote_tier,
+        })
+    }
+
+    fn affects(&self, partition: PartitionId) -> bool {
+        match self {
+            Self::Below(offsets) => offsets.contains_key(&partition.partition),
+            Self::All | Self::Beyond { .. } => true,
+        }
+    }
+
+    /// The first offset that remains regardless of the age of the messages.
+    fn end(&self, partition: PartitionId, log: &PartitionDescription) -> Offset {
+        match self {
+            Self::All => log.high_watermark,
+            Self::Below(offsets) => *offsets.get(&partition.partition).unwrap_or(&Offset::ZERO),
+            Self::Beyond {
+                bytes,
+                drops_remote_tier,
+                ..
+            } => {
+                let total = retained_bytes(log);
+                let excess = bytes.map_or(0, |limit| total.saturating_sub(limit));
+                let count = scale(length(log), excess, total);
+                let end = Offset(log.log_start_offset.get().saturating_add(count));
+                match log.remote {
+                    Some(remote) if *drops_remote_tier => end.max(remote.local_start),
+                    _ => end,
+                }
+            }
+        }
+    }
+}
+
+fn length(log: &PartitionDescription) -> u64 {
+    let start = log.log_start_offset.get();
+    log.high_watermark.get().saturating_sub(start)
+}
+
+/// `amount * part / whole`, rounded up.
+fn scale(amount: u64, part: u64, whole: u64) -> u64 {
+    (u128::from(amount) * u128::from(part)).div_ceil(whole.max(1).into()) as u64
+}
+
+/// Estimates what a change would delete. It needs the same permission as the change.
+pub(crate) async fn preview_deletion(
+    context: &mut RequestContext,
+    topic: &str,
+) -> Result<HttpResponse, Problem> {
+    let change = context.parse(validate_deletion_preview).await?;
+    let service = &context.service;
+    let access = match change {
+        PreviewedChange::Settings(_) => TopicAccess::AlterConfigs,
+        PreviewedChange::DeleteTopic | PreviewedChange::DeleteMessages(_) => TopicAccess::Delete,
+    };
+    let (id, tenant, name, count, settings) =
+        service.topics().read_for(access, topic, |found| {
+            (
+                found.id,
+                found.tenant.clone(),
+                found.name.clone(),
+                found.partition_count(),
+                found.settings.clone(),
+            )
+        })?;
+    let mut preview = DeletionPreview::default();
+    let Some(extent) = extent_of(service, id, &settings, change).await? else {
+        return Ok(deletion_preview_response(&preview));
+    };
+    context.reserve_entries(3 * count as usize).await?;
+    let partitions = (0..count).map(|index| PartitionId {
+        topic: id,
+        partition: PartitionIndex(index),
+    });
+    let partitions = Vec::from_iter(partitions.filter(|id| extent.affects(*id)));
+    let prefixes = measure(context, &extent, &partitions, &mut preview).await;
+    if !prefixes.is_empty() {
+        let owner = service.viewing(Some(&tenant))?;
+        add_groups(&owner, &name, &prefixes, &mut preview).await;
+    }
+    Ok(deletion_preview_response(&preview))
+}
+
+/// `None` if the change deletes nothing.
+async fn extent_of(
+    service: &Service,
+    topic: TopicId,
+    current: &TopicSettings,
+    change: PreviewedChange,
+) -> Result<Option<Extent>, Problem> {
+    let settings = match change {
+        PreviewedChange::DeleteTopic => return Ok(Some(Extent::All)),
+        PreviewedChange::DeleteMessages(offsets) => return Ok(Some(Extent::Below(offsets))),
+        PreviewedChange::Settings(settings) => settings,
+    };
+    let mut names = settings.iter().map(|(name, _)| name.as_str());
+    if !names.any(|name| DELETING_SETTINGS.contains(&name)) {
+        return Ok(None);
+    }
+    let change = TopicChange {
+        topic,
+        settings,
+        validate_only: true,
+        ..TopicChange::default()
+    };
+    let plan = service.topics().alter(change).await?;
+    Ok(Extent::of_settings(current, &plan.settings))
+}
+
+/// Finds what would be deleted of each partition, and adds its size to `preview`.
+async fn measure(
+    context: &RequestContext,
+    extent: &Extent,
+    partitions: &[PartitionId],
+    preview: &mut DeletionPreview,
+) -> Prefixes {
+    let logs = context.service.partitions().describe(partitions).await;
+    let mut lookups = Vec::new();
+    if let Extent::Beyond {
+        age_ms: Some(age_ms),
+        ..
+    } = *extent
+    {
+        let oldest_ms = context.shard.now().wall.0.saturating_sub(age_ms);
+        lookups.extend(partitions.iter().map(|&partition| {
+            Ok(FindOffset {
+                partition,
+                query: OffsetQuery::AtOrAfterMs(oldest_ms),
+                leader_epoch: None,
+                isolation: Isolation::ReadUncommitted,
+                reader: None,
+            })
+        }));
+    }
+    let first_young = context.service.partitions().call_each(lookups).await;
+    let mut prefixes = Prefixes::new();
+    for (index, (&id, log)) in partitions.iter().zip(logs).enumerate() {
+        consume_budget().await;
+        let Ok(log) = log else {
+            preview.unavailable_partitions += 1;
+            continue;
+        };
+        let mut end = extent.end(id, &log);
+        if let Some(found) = first_young.get(index) {
+            // After a failed lookup, as during an outage of the object store, any message may be too old.
+            let offset = found.as_ref().ok().and_then(|found| found.offset);
+            end = end.max(offset.unwrap_or(log.high_watermark));
+        }
+        let prefix = PartitionDescription {
+            high_watermark: end.min(log.high_watermark),
+            ..log
+        };
+        if length(&prefix) > 0 {
+            preview.messages += length(&prefix);
+            preview.bytes += scale(retained_bytes(&log), length(&prefix), length(&log));
+            prefixes.insert(id, prefix);
+        }
+    }
+    prefixes
+}
+
+/// Adds the groups that have not processed all of `prefixes`.
+async fn add_groups(
+    service: &Service,
+    topic: &str,
+    prefixes: &Prefixes,
+    preview: &mut DeletionPreview,
+) {
+    let mut readers = Vec::new();
+    let mut is_complete = service.permits(Action::ListGroups);
+    let visit = async |listing: GroupListing| {
+        let topics = service.groups().listed_topics(&listing);
+        if topics.is_none_or(|topics| topics.iter().any(|name| name == topic)) {
+            let describe = Action::Group(GroupAccess::Describe, &listing.group);
+            if readers.len() < GROUPS_MAX && service.permits(describe) {
+                readers.push(listing.group);
+            } else {
+                is_complete = false;
+            }
+        }
+        ControlFlow::Continue(())
+    };
+    let listed = service.groups().list("", visit).await;
+    preview.has_unknown_groups = !is_complete || listed.is_err();
+    for group in readers {
+        match count_unprocessed(service, &group, prefixes).await {
+            Ok(0) => {}
+            Ok(messages) => preview.groups.push(UnprocessedMessages { group, messages }),
+            Err(_) => preview.has_unknown_groups = true,
+        }
+    }
+    preview.groups.sort_by_key(|group| Reverse(group.messages));
+}
+
+/// The lag of the group if the partitions ended with their prefixes.
+async fn count_unprocessed(
+    service: &Service,
+    group: &str,
+    prefixes: &Prefixes,
+) -> Result<u64, Rejection> {
+    let mut positions = service.offsets().positions(group).await?;
+    let tenant = service.viewed_tenant_id();
+    let shares = service.lag().share_statuses(tenant, group).await;
+    for partition in shares.keys() {
+        positions.entry(*partition).or_default();
+    }
+    positions.retain(|id, _| prefixes.contains_key(id));
+    let logs = positions.keys().map(|id| Ok(prefixes[id]));
+    let mut total = 0;
+    for lag in combine(&positions, &shares, logs).into_values() {
+        let stats = lag.stats?;
+        // The unfinished messages of a share group may lie beyond the prefix.
+        let first = lag.committed.unwrap_or(Offset::ZERO);
+        let first = first.max(stats.log_start_offset).get();
+        let span = stats.high_watermark.get().saturating_sub(first);
+        total += lag.records(&stats).min(span);
+    }
+    Ok(total)
+}
