@@ -385,7 +385,7 @@ fn common_mistakes_are_explained_before_connecting() {
         ("publish shop/orders hat", "omit the tenant"),
         ("ls -X user=bob", "--profile"),
         ("ls --user bob", "CORELOG_PASSWORD"),
-        ("ls --tenant shop", "TENANT/TOPIC"),
+        ("topic describe t --tenant shop", "TENANT/TOPIC"),
         ("security user list", "`corelog acl`"),
         ("user update bob --new-password x", "--password-stdin"),
         ("acl create --deny-principal bob", "--deny with --user"),
