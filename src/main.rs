@@ -76,6 +76,9 @@ enum Command {
     /// Mirror topics to a cluster in another region, and switch between the two.
     #[command(subcommand)]
     Mirror(command::mirror::MirrorCommand),
+    /// Prepare and verify a move from Apache Kafka.
+    #[command(subcommand)]
+    Migrate(command::migrate::MigrateCommand),
     /// Create, list, describe, alter and delete tenants.
     #[command(subcommand)]
     Tenant(command::tenant::TenantCommand),
@@ -152,6 +155,7 @@ fn run(command: Command, output: &Output) -> Result<(), Failure> {
         Command::Cluster(command) => command::cluster::run(&command, output),
         Command::Store(command) => command::store::run(&command, output),
         Command::Mirror(command) => command::mirror::run(&command, output),
+        Command::Migrate(command) => command::migrate::run(&command, output),
         Command::Tenant(command) => command::tenant::run(&command, output),
         Command::User(command) => command::user::run(&command, output),
         Command::Acl(command) => command::acl::run(&command, output),

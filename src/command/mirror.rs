@@ -5,6 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use corelog_cli::named_profiles;
+use corelog_client::tokio::Client;
 use corelog_mirror::promotion::{self, FailbackState, Promotion};
 use corelog_mirror::{
     Accepted, Cluster, Mirror, MirrorError, SameCluster, Scope, Selection, status,
@@ -146,9 +148,19 @@ pub struct FailbackArguments {
     timeout: Timeout,
 }
 
-/// Connects with a profile or to addresses. The environment is ignored, because it cannot name two clusters.
 async fn connect(flag: &str, cluster: &str) -> Result<Cluster, Failure> {
-    let is_profile = cluster.ends_with(".toml") || Path::new(cluster).is_file();
+    let (_, client) = connect_flag(flag, cluster, UNREACHABLE_REMEDY).await?;
+    Ok(Cluster::new(client))
+}
+
+/// Connects with a profile or to addresses. The environment is ignored, because it cannot name two clusters.
+pub async fn connect_flag(
+    flag: &str,
+    cluster: &str,
+    unreachable_remedy: &'static str,
+) -> Result<(Bootstrap, Client), Failure> {
+    let is_profile =
+        cluster.ends_with(".toml") || named_profiles::locate(Path::new(cluster)).is_file();
     let profile = if is_profile {
         Profile::read_with(Path::new(cluster), |cause| format!("{flag}: {cause}"))?
             .load_secrets()?
@@ -158,12 +170,12 @@ async fn connect(flag: &str, cluster: &str) -> Result<Cluster, Failure> {
             ..Profile::default()
         }
     };
-    let bootstrap = Bootstrap::from_profile(profile, UNREACHABLE_REMEDY);
+    let bootstrap = Bootstrap::from_profile(profile, unreachable_remedy);
     let client = bootstrap.connect().await.map_err(|mut failure| {
         failure.message = format!("{flag}: {}", failure.message);
         failure
     })?;
-    Ok(Cluster::new(client))
+    Ok((bootstrap, client))
 }
 
 impl Target {
