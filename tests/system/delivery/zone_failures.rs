@@ -47,7 +47,7 @@ fn content(message: &Value) -> Content {
         key: message["message_key"].as_str().map(String::from),
         value: text(&message["payload"]),
         headers: headers
-            .filter(|(name, _)| !name.starts_with("corelog."))
+            .filter(|(name, _)| !name.starts_with("corelog.") && !name.starts_with("__dlq."))
             .collect(),
     }
 }

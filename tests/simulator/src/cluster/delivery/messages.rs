@@ -155,7 +155,7 @@ pub(super) fn decode(bytes: &Bytes) -> Result<Vec<Record>, Violation> {
             let all = all.map(|header| (text(header.key), text(header.value.unwrap_or_default())));
             let own = all
                 .clone()
-                .filter(|(name, _)| !name.starts_with("corelog."));
+                .filter(|(name, _)| !name.starts_with("corelog.") && !name.starts_with("__dlq."));
             records.push(Record {
                 offset: record.offset(&header) as u64,
                 is_tombstone: record.value.is_none(),
