@@ -27,6 +27,7 @@ const FILES: &[(&str, &[u8])] = embedded![
     "src/state.js",
     "src/units.js",
     "src/views/acls.js",
+    "src/views/attention.js",
     "src/views/cluster.js",
     "src/views/cluster_map.js",
     "src/views/dead_letters.js",

@@ -58,6 +58,8 @@ enum Command {
     Search(command::search::SearchArguments),
     /// Show what has happened to the messages with a key or an id in each group, and how to unblock them.
     Trace(command::trace::TraceArguments),
+    /// List what needs attention: health problems, paused keys, dead letters, lag, expiring messages and quotas.
+    Attention(corelog_cli::http_client::ConnectionArguments),
     /// Inspect and manage consumer groups and share groups.
     #[command(subcommand)]
     Group(command::group::GroupCommand),
@@ -149,6 +151,7 @@ fn run(command: Command, output: &Output) -> Result<(), Failure> {
         Command::Consume(arguments) => command::consume::run(&arguments, output),
         Command::Search(arguments) => command::search::run(&arguments, output),
         Command::Trace(arguments) => command::trace::run(&arguments, output),
+        Command::Attention(connection) => command::attention::run(&connection, output),
         Command::Group(command) => command::group::run(&command, output),
         Command::Transaction(command) => command::transaction::run(&command, output),
         Command::Dlq(command) => command::dlq::run(&command, output),

@@ -1,6 +1,7 @@
 //! Subcommand implementations, one module per command group.
 
 pub mod acl;
+pub mod attention;
 pub mod broker;
 pub mod canary;
 pub mod cluster;

@@ -113,6 +113,12 @@ fn console_shows_empty_states_and_confirms_every_destructive_action() {
 
 #[test]
 #[ignore = "requires Chromium"]
+fn console_starts_with_what_needs_attention_and_fits_a_phone() {
+    run_on_new_broker("attention");
+}
+
+#[test]
+#[ignore = "requires Chromium"]
 fn console_edits_settings_users_acls_and_quotas() {
     run_on_new_broker("administration");
 }

@@ -1,4 +1,4 @@
-// Cluster health, throughput and latency.
+// What needs attention, cluster health, throughput and latency.
 
 import { useRef } from "../../vendor/hooks.js";
 import { get, path } from "../api.js";
@@ -6,6 +6,7 @@ import { Chart } from "../chart.js";
 import { Badge, Card, Empty, Loaded, Notice, Page, Stats, html } from "../components.js";
 import * as format from "../format.js";
 import { link, usePoll } from "../state.js";
+import { Attention, useFindings } from "./attention.js";
 import { RebalanceNotice } from "./cluster.js";
 import { ClusterMap } from "./cluster_map.js";
 
@@ -107,7 +108,6 @@ const SURVIVED_FAILURES = { nothing: "No broker", broker: "One broker", zone: "O
 function Health({ cluster, health }) {
   const brokers = cluster.brokers.filter((broker) => broker.state !== "removed");
   const online = brokers.filter((broker) => !["down", "unreachable"].includes(broker.state));
-  const tone = HEALTH_TONES[health.status];
   const stats = [
     ["Brokers online", `${online.length} of ${brokers.length}`, online.length < brokers.length && "bad"],
     ["Controller", cluster.controller_id === null ? "none" : `Broker ${cluster.controller_id}`],
@@ -116,17 +116,20 @@ function Health({ cluster, health }) {
     ["Without a leader", format.count(cluster.leaderless), cluster.leaderless > 0 && "bad"],
     ["Survives the loss of", SURVIVED_FAILURES[health.survives] ?? health.survives],
   ];
-  const problems = health.problems.map((problem, index) => html`<li>${problem}<br />Next: ${health.remedies[index]}</li>`);
-  return html`
-    ${
-      health.problems.length > 0 &&
-      html`<${Notice} tone=${tone}><ul>${problems}</ul><//>`
-    }
-    <${Stats} items=${stats} />
-  `;
+  return html`<${Stats} items=${stats} />`;
 }
 
-function ClusterOverview({ identity, may }) {
+/** A cluster is not presented as healthy before it is known that its groups and tenants are, too. */
+function Verdict({ status, findings }) {
+  if (status !== "healthy") return status && html`<${Badge} tone=${HEALTH_TONES[status]}>Cluster ${status}<//>`;
+  if (!findings.data) return null;
+  const count = findings.data.filter((finding) => finding.severity !== "info").length;
+  return count > 0
+    ? html`<${Badge} tone="warning">${format.plural(count, "problem")}<//>`
+    : html`<${Badge} tone="good">Cluster healthy<//>`;
+}
+
+function ClusterOverview({ findings, identity, may }) {
   const poll = usePoll(async (signal) => {
     const [cluster, health] = await Promise.all([
       get("v1/cluster", { signal }),
@@ -136,7 +139,8 @@ function ClusterOverview({ identity, may }) {
   }, []);
   const status = poll.error ? "unknown" : poll.data?.health.status;
   return html`
-    <${Page} title="Overview" actions=${status && html`<${Badge} tone=${HEALTH_TONES[status]}>Cluster ${status}<//>`}>
+    <${Page} title="Overview" actions=${html`<${Verdict} status=${status} findings=${findings} />`}>
+      <${Attention} poll=${findings} identity=${identity} may=${may} />
       <${Loaded} poll=${poll}>${(data) => html`<${Health} ...${data} />`}<//>
       <${RebalanceNotice} />
       ${may("tenant", "describe") && html`<${Throughput} identity=${identity} />`}
@@ -147,9 +151,13 @@ function ClusterOverview({ identity, may }) {
 }
 
 export function Overview({ identity, may }) {
-  if (may("cluster", "describe_cluster")) return html`<${ClusterOverview} identity=${identity} may=${may} />`;
+  const findings = useFindings();
+  if (may("cluster", "describe_cluster")) {
+    return html`<${ClusterOverview} findings=${findings} identity=${identity} may=${may} />`;
+  }
   return html`
     <${Page} title="Overview">
+      <${Attention} poll=${findings} identity=${identity} may=${may} />
       <${Notice}>Only operators and monitors can see the health and the map of the cluster.<//>
       ${
         may("tenant", "describe")

@@ -17,6 +17,7 @@
 )]
 
 pub mod acls;
+pub mod attention;
 pub mod cluster;
 pub mod config;
 pub mod dead_letters;

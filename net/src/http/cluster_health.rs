@@ -148,6 +148,8 @@ impl Affected {
 pub struct ClusterHealth {
     status: HealthStatus,
     body: api::ClusterHealth,
+    /// The status that each of the body's problems causes.
+    statuses: Vec<HealthStatus>,
 }
 
 impl ClusterHealth {
@@ -164,6 +166,7 @@ impl ClusterHealth {
         Self {
             status: HealthStatus::Healthy,
             body,
+            statuses: Vec::new(),
         }
     }
 
@@ -207,6 +210,7 @@ impl ClusterHealth {
 
     fn add(&mut self, status: HealthStatus, problem: String, remedy: impl Into<String>) {
         self.status = self.status.max(status);
+        self.statuses.push(status);
         self.body.problems.push(problem);
         self.body.remedies.push(remedy.into());
     }
@@ -507,6 +511,12 @@ impl ClusterHealth {
         );
         let remedy = "run `corelog cluster raise-replication`, or set corelog.durability=one-disk to keep one";
         self.degrade(problem, remedy);
+    }
+
+    /// Each problem with the status that it causes, and with its remedy.
+    pub(super) fn into_problems(self) -> impl Iterator<Item = (HealthStatus, (String, String))> {
+        let texts = self.body.problems.into_iter().zip(self.body.remedies);
+        self.statuses.into_iter().zip(texts)
     }
 
     /// 200 if the cluster is healthy or degraded, 503 if it is unavailable.

@@ -26,6 +26,7 @@
 //!    publish request may contain only those that a response lists, and those of deliveries and dead letters are not stored.
 
 mod response;
+pub mod attention;
 pub mod authentication;
 mod body;
 pub mod cluster;

@@ -306,7 +306,8 @@ fn is_plain(word: &str) -> bool {
     !word.is_empty() && word.bytes().all(is_safe)
 }
 
-fn quote(word: &str) -> String {
+/// Quotes a word for a shell.
+pub(super) fn quote(word: &str) -> String {
     if is_plain(word) {
         word.to_owned()
     } else {

@@ -1,5 +1,6 @@
 //! Share groups, retries and dead letters, as specified in `docs/delivery.md`.
 
+mod attention;
 mod dead_letters;
 mod deduplication;
 mod descriptions;

@@ -51,10 +51,26 @@ fn fail_two_keys(fixture: &Fixture) {
     wait::until("two dead letters", || {
         run_json(fixture, "dlq list g -t t").len() == 2
     });
-    let permanent = run_json(
+    for arguments in [
+        "dlq list",
+        "dlq list g",
+        "group paused",
+        "group paused -t t",
+    ] {
+        let names = run_json(fixture, arguments).into_iter();
+        let names = Vec::from_iter(names.map(|entry| json!([entry["group"], entry["topic"]])));
+        assert_eq!(json!(names), json!([["g", "t"], ["g", "t"]]), "{arguments}");
+    }
+    assert_prints(fixture, "group paused", 0, "group g, topic t\nKEY");
+    assert_prints(fixture, "dlq list -t other", 0, "none were found");
+    assert_prints(fixture, "attention", 0, "see:  corelog group paused ");
+    assert_prints(
         fixture,
-        "dlq list g -t t --error-class permanent --since 1h",
+        "group describe g --tenant absent",
+        1,
+        "tenant absent does not exist",
     );
+    let permanent = run_json(fixture, "dlq list g -t t --error-class permanent --from 1h");
     assert_eq!(
         (permanent.len(), &permanent[0]["payload"]),
         (1, &json!("65"))

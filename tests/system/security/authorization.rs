@@ -166,6 +166,8 @@ fn control_lease_ends_sessions() {
     assert!(secured.metrics(0).contains("credentials_stale"));
     let report = secured.cli(OPERATOR, "cluster health").output().unwrap();
     assert!(report.stdout.starts_with(b"unavailable"), "{report:?}");
+    let findings = secured.cli(OPERATOR, "attention").output().unwrap();
+    assert!(findings.stdout.starts_with(b"critical"), "{findings:?}");
     let topics = secured.cli(OPERATOR, "topic list").output().unwrap();
     assert!(!topics.status.success(), "{topics:?}");
     for path in ["/v1/users", "/v1/tenants", "/v1/topics", "/v1/cluster"] {

@@ -322,9 +322,14 @@ impl Groups<'_> {
     /// The groups of all tenants that this broker coordinates. Empty unless the principal is an operator.
     pub async fn coordinated(self) -> Vec<(TenantId, String)> {
         let local = self.service.with_routing(Routing::Broker);
-        let requests = local.groups().for_each_coordinator(&ListAll);
-        let responses = local.groups().call_coordinators(&requests).await;
+        let responses = local.groups().of_all_tenants().await;
         responses.into_iter().flatten().flatten().collect()
+    }
+
+    /// The groups of each coordinator that the routing policy reaches. Only operators and monitors get them.
+    pub async fn of_all_tenants(self) -> Vec<Result<Vec<(TenantId, String)>, Rejection>> {
+        let requests = self.for_each_coordinator(&ListAll);
+        self.call_coordinators(&requests).await
     }
 
     /// Addresses `operation` to each coordinator that the routing policy reaches.

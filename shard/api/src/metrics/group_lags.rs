@@ -1,4 +1,4 @@
-//! Collects the lag and the share state of the groups that this broker coordinates.
+//! Collects the lag and the share state of groups, for the metrics and for the list of what needs attention.
 //!
 //! Invariants:
 //! 1. A topic's lag covers all of its partitions or is omitted. A topic is included if the group
@@ -29,7 +29,7 @@ use crate::mesh::CoreReport;
 use crate::service::{Routing, Service};
 
 /// Maximum number of groups queried.
-const GROUPS_MAX: usize = 1_000;
+pub(super) const GROUPS_MAX: usize = 1_000;
 
 /// The [`SharedLimit`] on (group, topic) series.
 const LAGS_MAX: usize = 1_000;
@@ -40,7 +40,7 @@ const OFFSETS_MAX: usize = 1_000;
 /// Smaller lags rank equally in the selection of offsets, so that a group that keeps up does not change it.
 const RANKED_LAG_MIN: u64 = 1_000;
 
-/// Lags that are not collected within this time are omitted.
+/// Lags that are not collected within this time are omitted from the metrics.
 const COLLECT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The age of unread records costs a read, so it covers this many partitions per series: those with the
@@ -51,9 +51,9 @@ const AGE_LOOKUPS_MAX: usize = 16;
 const SPARE_CURSORS_MAX: usize = 100_000;
 
 /// The state of the source partitions.
-type Logs = BTreeMap<PartitionId, Result<PartitionDescription, Rejection>>;
+pub(super) type Logs = BTreeMap<PartitionId, Result<PartitionDescription, Rejection>>;
 
-/// The metrics of the groups that this broker coordinates.
+/// The metrics of some groups.
 #[derive(Debug, Default)]
 pub(super) struct GroupLags {
     pub series: Vec<GroupMetrics>,
@@ -99,7 +99,9 @@ pub(super) struct CommittedOffset {
 /// The metrics of one group and topic.
 #[derive(Debug, Default)]
 pub(super) struct GroupMetrics {
-    pub labels: Labels,
+    pub tenant: String,
+    pub group: String,
+    pub topic: String,
     pub records: u64,
     /// Those of the records that wait for a redrive or a skip.
     pub paused_records: u64,
@@ -113,13 +115,22 @@ pub(super) struct GroupMetrics {
     pub share: Option<ShareMetrics>,
 }
 
+impl GroupMetrics {
+    pub(super) fn labels(&self) -> Labels {
+        vec![
+            ("tenant", self.tenant.clone()),
+            ("group", self.group.clone()),
+            ("topic", self.topic.clone()),
+        ]
+    }
+}
+
 /// A series whose age is not yet known.
 #[derive(Default)]
 struct Series {
     metrics: GroupMetrics,
     retention_ms: Option<u64>,
     oldest_parked_ms: Option<u64>,
-    group: String,
     /// The partitions with records that must still be read, the largest backlog first.
     cursors: Vec<Cursor>,
     /// The partition, committed offset and lag of each partition with a commit.
@@ -140,10 +151,14 @@ impl Series {
     /// Also removes the offsets without a message from the lag, as far as it passes them.
     async fn look_up_age(&mut self, service: &Service) -> Option<()> {
         let age = |timestamp_ms| clock::now().wall.0.saturating_sub(timestamp_ms);
-        let positions = Vec::from_iter(self.cursors.iter().map(|cursor| ReadPosition {
-            partition: cursor.partition,
-            offset: cursor.offset,
-            isolation: service.lag().isolation(&self.group, cursor.partition),
+        let positions = Vec::from_iter(self.cursors.iter().map(|cursor| {
+            ReadPosition {
+                partition: cursor.partition,
+                offset: cursor.offset,
+                isolation: service
+                    .lag()
+                    .isolation(&self.metrics.group, cursor.partition),
+            }
         }));
         let found = service
             .lag()
@@ -186,21 +201,34 @@ fn percent(used: u64, limit: Option<u64>) -> u64 {
     limit.map_or(0, |limit| used.saturating_mul(100) / limit.max(1))
 }
 
-/// Returns the metrics of each group and topic.
+/// Returns the metrics of the groups that this broker coordinates.
 pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreReport)]) -> GroupLags {
     let local = cores.iter().flat_map(|(_, core)| &core.partitions);
     let mut logs: Logs = local.map(|(id, log)| (*id, Ok(*log))).collect();
     service.lag().retain_current(&mut logs);
+    let groups = timeout(COLLECT_TIMEOUT, service.groups().coordinated()).await;
+    lags_of(service, groups.unwrap_or_default(), logs, COLLECT_TIMEOUT).await
+}
+
+/// Returns the metrics of each of `groups` on each of its topics. `logs` are those that need not be queried. The lags and
+/// their ages may each take `time_max`.
+pub(super) async fn lags_of(
+    service: &Service,
+    groups: Vec<(TenantId, String)>,
+    mut logs: Logs,
+    time_max: Duration,
+) -> GroupLags {
     // Retries for one offline partition would use up the time of all other groups.
     let service = &service.with_routing(Routing::ClusterWithoutRetries);
     let mut collected = Vec::<Series>::new();
     let mut observed = Vec::new();
-    let mut result = GroupLags::default();
+    let mut result = GroupLags {
+        omitted_groups: groups.len(),
+        ..GroupLags::default()
+    };
     let collect_all = async {
         let mut limit = SharedLimit::new(LAGS_MAX);
         let mut spare_cursors = SPARE_CURSORS_MAX;
-        let groups = service.groups().coordinated().await;
-        result.omitted_groups = groups.len();
         for (tenant, group) in select_groups(groups) {
             if !limit.fits(tenant, 1) {
                 continue;
@@ -225,16 +253,13 @@ pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreRepor
                     };
                     limit.add(tenant, 1);
                     missing.remove(&id);
-                    series.metrics.labels = vec![
-                        ("tenant", topic.tenant.clone()),
-                        ("group", group.clone()),
-                        ("topic", topic.name.clone()),
-                    ];
+                    series.metrics.tenant.clone_from(&topic.tenant);
+                    series.metrics.group.clone_from(&group);
+                    series.metrics.topic.clone_from(&topic.name);
                     let unread_bytes = series.cursors.first().map_or(0, |cursor| cursor.bytes);
                     series.metrics.retention_percent =
                         percent(unread_bytes, topic.settings.retention_bytes);
                     series.retention_ms = topic.settings.retention_ms;
-                    series.group.clone_from(&group);
                     series.cursors.truncate(AGE_LOOKUPS_MAX + spare_cursors);
                     series.cursors.shrink_to_fit();
                     spare_cursors -= series.cursors.len().saturating_sub(AGE_LOOKUPS_MAX);
@@ -254,13 +279,13 @@ pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreRepor
         }
     };
     // On timeout, return the values collected so far.
-    timeout(COLLECT_TIMEOUT, collect_all).await;
+    timeout(time_max, collect_all).await;
     let look_up_ages = async {
         for series in &mut collected {
             series.look_up_age(service).await;
         }
     };
-    timeout(COLLECT_TIMEOUT, look_up_ages).await;
+    timeout(time_max, look_up_ages).await;
     let records = collected.iter().map(|series| series.metrics.records);
     let observed = observed.into_iter().zip(records).collect();
     let rates = service.lag().rates(observed).await.unwrap_or_default();

@@ -40,9 +40,15 @@ const EVENTS: [Field; 12] = [
 pub(super) struct ShareMetrics {
     states: [u64; STATES.len()],
     events: [u64; EVENTS.len()],
-    paused_keys: u64,
+    pub paused_keys: u64,
     held_keys: u64,
     lane_bytes: u64,
+    /// The messages that wait for a retry or for their delivery time.
+    pub scheduled: u64,
+    /// The dead letters that have not been redriven, including those that have since been deleted.
+    pub unredriven: u64,
+    pub skipped: u64,
+    pub stalls: Vec<Stall>,
 }
 
 impl ShareMetrics {
@@ -59,6 +65,18 @@ impl ShareMetrics {
             paused_keys: sum(|status| status.paused_keys),
             held_keys: sum(|status| status.held_keys),
             lane_bytes: sum(|status| status.lane_bytes),
+            scheduled: sum(|status| status.retrying.saturating_add(status.delayed)),
+            unredriven: sum(|status| {
+                status
+                    .totals
+                    .dead_lettered
+                    .saturating_sub(status.totals.redriven)
+            }),
+            skipped: sum(|status| status.totals.skipped),
+            stalls: Stall::ALL
+                .into_iter()
+                .filter(|stall| statuses.iter().any(|status| status.stall == Some(*stall)))
+                .collect(),
         }
     }
 }
@@ -72,7 +90,7 @@ impl Snapshot {
                 self.group_lags
                     .series
                     .iter()
-                    .filter_map(|metrics| Some((metrics.labels.clone(), value(metrics)?))),
+                    .filter_map(|metrics| Some((metrics.labels(), value(metrics)?))),
             )
         };
         gauge(
@@ -128,7 +146,7 @@ impl Snapshot {
             "corelog_group_committed_offset",
             "The committed offset, or the oldest unfinished offset of a share group",
             self.group_lags.offsets.iter().filter_map(|offset| {
-                let mut labels = self.group_lags.series.get(offset.series)?.labels.clone();
+                let mut labels = self.group_lags.series.get(offset.series)?.labels();
                 labels.push(("partition", offset.partition.to_string()));
                 Some((labels, offset.offset.get()))
             }),
@@ -194,7 +212,7 @@ impl Snapshot {
                 .flat_map(values)
                 .zip(fields)
                 .map(move |(value, (name, _))| {
-                    let mut labels = group.labels.clone();
+                    let mut labels = group.labels();
                     labels.push((label, String::from(*name)));
                     (labels, *value)
                 })

@@ -5,6 +5,7 @@
 //! 2. Cardinality is bounded. Partitions, topics and committed offsets are limited to 1,000 each, and
 //!    group lags to 1,250. `corelog_metrics_omitted` counts the rest.
 
+pub mod attention;
 mod authentication;
 mod compaction;
 mod drives;

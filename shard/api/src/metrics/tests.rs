@@ -179,7 +179,9 @@ fn snapshot() -> Snapshot {
         },
         group_lags: GroupLags {
             series: vec![GroupMetrics {
-                labels: vec![("group", String::from("g")), topic()],
+                tenant: String::from("t"),
+                group: String::from("g"),
+                topic: topic().1,
                 records: 9,
                 age_ms: Some(1),
                 net_rate: Some(3.0),
@@ -257,9 +259,9 @@ fn counters_gauges_and_labels_are_exposed() {
         "corelog_partition_published_records_total{topic=\"a\\\"b\",partition=\"0\"} 20",
         "corelog_partition_published_bytes_total{topic=\"a\\\"b\",partition=\"0\"} 3000",
         "corelog_partition_follower_lag_records{topic=\"a\\\"b\",partition=\"0\"} 8",
-        "corelog_group_committed_offset{group=\"g\",topic=\"a\\\"b\",partition=\"2\"} 21",
+        "corelog_group_committed_offset{tenant=\"t\",group=\"g\",topic=\"a\\\"b\",partition=\"2\"} 21",
         "corelog_metrics_omitted{kind=\"partition\"} 11",
-        "corelog_group_lag_records{group=\"g\",topic=\"a\\\"b\"} 9",
+        "corelog_group_lag_records{tenant=\"t\",group=\"g\",topic=\"a\\\"b\"} 9",
         "# TYPE corelog_publish_duration_seconds histogram",
         "corelog_publish_duration_seconds_sum{core=\"0\"} 0.0007",
         "corelog_publish_duration_seconds_count{core=\"0\"} 1",

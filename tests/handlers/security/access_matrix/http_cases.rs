@@ -17,6 +17,8 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
     let (needs, body) = match route.label {
         "live" | "ready" => (Nothing, Null),
         "get_openapi" | "whoami" | "list_permissions" => (Login, Null),
+        // Its entries need two permissions, which `delivery::attention` checks.
+        "list_findings" => (Login, Null),
         "list_topics" | "list_topic_usage" => (Listing(("topic", "describe")), Null),
         "create_topic" => (
             Acls(&[("topic", "create")]),

@@ -142,6 +142,51 @@ impl Lag<'_> {
         })
     }
 
+    /// Estimates how many of the `unredriven` dead letters of a group and a topic still exist and pause no key. `paused_or_skipped`
+    /// counts the group's paused keys and its skips.
+    pub async fn open_dead_letters(
+        self,
+        (tenant, group, topic): (&str, &str, &str),
+        unredriven: u64,
+        paused_or_skipped: u64,
+    ) -> u64 {
+        let found = self.service.shard.image(|image| {
+            let source = image.topic_named(tenant, topic)?.id;
+            let retry_topic = image.retry_topic(group, source)?.id;
+            let policy = image.retry_policy(retry_topic)?;
+            let is_share = image.subscription(retry_topic)?.kind == SubscriptionKind::Share;
+            let retaining = image.topic_named(tenant, &policy.dead_letter_topic)?.id;
+            Some((retaining, is_share && policy.pauses_after_last_attempt))
+        });
+        let Some((retaining, pauses)) = found else {
+            return 0;
+        };
+        // Such a group still has other dead letters, because a message without a key pauses nothing.
+        let open = unredriven.saturating_sub(if pauses { paused_or_skipped } else { 0 });
+        if open == 0 {
+            return 0;
+        }
+        open.min(self.retained_records(retaining).await.unwrap_or(u64::MAX))
+    }
+
+    /// `None` if a partition is unavailable, or if the principal may not describe the topic.
+    async fn retained_records(self, topic: TopicId) -> Option<u64> {
+        let service = self.service;
+        if !service.permits_topic(TopicAccess::Describe, topic) {
+            return None;
+        }
+        let partitions = service.topics().partition_ids(topic);
+        let logs = service.partitions().describe(&partitions).await;
+        logs.into_iter().try_fold(0_u64, |sum, log| {
+            let log = log.ok()?;
+            let retained = log
+                .high_watermark
+                .get()
+                .saturating_sub(log.log_start_offset.get());
+            Some(sum.saturating_add(retained))
+        })
+    }
+
     /// Finds the next message at each position, in order, until `found_max` partitions have one. The lag of a group with
     /// nothing left to receive is therefore exact, and a backlog costs few reads. Partitions that cannot be read are omitted.
     /// All positions must belong to one tenant.

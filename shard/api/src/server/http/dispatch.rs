@@ -202,7 +202,10 @@ fn parse_head(
 
 async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpResponse, Problem> {
     if *route != Route::Live {
-        let is_diagnostic = matches!(route, Route::Ready | Route::ClusterHealth | Route::Metrics);
+        let is_diagnostic = matches!(
+            route,
+            Route::Ready | Route::ClusterHealth | Route::Metrics | Route::ListFindings
+        );
         context.service.check_control_lease(is_diagnostic)?;
     }
     if let Some(bytes_max) = listing_bytes_max(route) {

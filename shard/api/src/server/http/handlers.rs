@@ -19,6 +19,7 @@ pub(super) use crate::groups::http::fetch::*;
 pub(super) use crate::groups::http::offsets::*;
 pub(super) use crate::groups::http::*;
 use crate::http::context::RequestContext;
+pub(super) use crate::metrics::attention::*;
 pub(super) use crate::metrics::*;
 pub(super) use crate::payloads::http::*;
 pub(super) use crate::produce::http::producers::*;

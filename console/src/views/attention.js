@@ -1,0 +1,54 @@
+// What needs attention, as the broker lists it.
+
+import { get } from "../api.js";
+import { Badge, Card, Loaded, Name, TopicLink, html, usePages } from "../components.js";
+import * as format from "../format.js";
+import { link, otherTenant, usePoll } from "../state.js";
+
+const INTERVAL_MS = 5_000;
+const PAGE_SIZE = 10;
+const TONES = { critical: "bad", warning: "warning" };
+
+export const useFindings = () => usePoll(async (signal) => (await get("v1/attention", { signal })).findings, [], INTERVAL_MS);
+
+/** Renders the parts of a remedy that are in backticks as code. */
+const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
+
+/** Names the subject of a finding, with a link to the page that shows the cause. */
+function Subject({ finding, identity, may }) {
+  const { kind, group, topic } = finding;
+  const tenant = otherTenant(finding, identity);
+  if (group !== null) {
+    const tab = ["paused_keys", "dead_letters"].includes(kind) ? "dead-letters" : "lag";
+    return html`
+      <a href=${link("group", { group, tenant, topic, tab })}>Group <${Name} value=${group} /></a>
+      ${" on "}<${TopicLink} topic=${topic} tenant=${tenant} />${tenant && ` in tenant ${tenant}`}
+    `;
+  }
+  if (finding.tenant !== null) {
+    const label = `Tenant ${finding.tenant}`;
+    return may("tenant", "describe") ? html`<a href=${link("tenant", { tenant: finding.tenant })}>${label}</a>` : label;
+  }
+  return kind === "health" ? html`<a href=${link("cluster")}>The cluster</a>` : html`<a href=${link("groups")}>Other groups</a>`;
+}
+
+function FindingList({ findings, ...session }) {
+  const [visible, pager] = usePages(findings, PAGE_SIZE);
+  if (findings.length === 0) return html`<p class="muted">Nothing needs attention.</p>`;
+  const item = (finding) => html`
+    <li>
+      <${Badge} tone=${TONES[finding.severity]}>${finding.severity}<//>
+      <div>
+        <p><strong><${Subject} finding=${finding} ...${session} /></strong>: ${format.clip(finding.problem, 2000)}</p>
+        <p class="muted">Next: ${withCode(finding.remedy)}</p>
+      </div>
+    </li>
+  `;
+  return html`<ul class="findings">${visible.map(item)}</ul>${pager}`;
+}
+
+export const Attention = ({ poll, ...session }) => html`
+  <${Card} title="Needs attention">
+    <${Loaded} poll=${poll}>${(findings) => html`<${FindingList} findings=${findings} ...${session} />`}<//>
+  <//>
+`;

@@ -1,0 +1,318 @@
+//! `GET /v1/attention`: decides what needs attention, and states each cause and remedy.
+//!
+//! Invariant: a finding has names and counts, but no keys, payloads or errors of messages. Operators receive those of all tenants.
+
+use corelog_api::attention::{AttentionItem, AttentionKind, AttentionList, AttentionSeverity};
+use corelog_api::cluster::HealthStatus;
+use corelog_engine::quota::TenantUsage;
+use corelog_engine::share::Stall;
+use corelog_engine::tenant::{Quota, Quotas};
+
+use super::HttpResponse;
+use super::cluster_health::ClusterHealth;
+use super::trace::quote;
+
+/// A younger lag is normal, because a Kafka consumer commits only every few seconds. In milliseconds.
+const LAG_AGE_MS_MIN: u64 = 30_000;
+
+/// The smallest lag that is reported if its age is unknown, in records.
+const LAG_RECORDS_MIN: u64 = 1_000;
+
+/// The part of the retention above which messages are about to expire, as in the alert `CorelogRetentionApproachesGroup`.
+const RETENTION_PERCENT_MAX: u64 = 75;
+
+/// The part of a quota from which it is reported, as in the alert `CorelogTenantAtQuota`. A throttled rate varies around its limit.
+const QUOTA_PERCENT_MIN: u64 = 90;
+
+/// The state of a group on one topic.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct GroupFigures<'a> {
+    /// The tenant of both.
+    pub tenant: &'a str,
+    /// The group.
+    pub group: &'a str,
+    /// The topic.
+    pub topic: &'a str,
+    /// Whether the caller belongs to another tenant, and therefore cannot see keys or dead letters.
+    pub is_foreign: bool,
+    /// The lag.
+    pub records: u64,
+    /// Those of the records that wait for a redrive or a skip.
+    pub paused_records: u64,
+    /// Those of the records that wait for a retry or for their delivery time.
+    pub scheduled_records: u64,
+    /// The age of the oldest of all records.
+    pub age_ms: Option<u64>,
+    /// Records per second by which the lag shrinks.
+    pub net_rate: Option<f64>,
+    /// The part of the topic's retention that the oldest unread record has used.
+    pub retention_percent: u64,
+    /// The keys and partitions that wait for a redrive or a skip.
+    pub paused_keys: u64,
+    /// The retained dead letters that have not been redriven, and that pause no key.
+    pub dead_letters: u64,
+    /// Why partitions deliver no new messages, without duplicates.
+    pub stalls: &'a [Stall],
+}
+
+impl GroupFigures<'_> {
+    /// Describes a lag that is old, unless it shrinks or consists of messages that are meant to wait.
+    fn lag_problem(&self) -> Option<String> {
+        let waiting = self.paused_records.saturating_add(self.scheduled_records);
+        let backlog = self.records.saturating_sub(waiting);
+        let is_behind = match self.age_ms {
+            Some(age_ms) if age_ms < LAG_AGE_MS_MIN => false,
+            Some(_) if waiting == 0 => backlog > 0,
+            // The age may be that of a waiting message.
+            _ => backlog >= LAG_RECORDS_MIN,
+        };
+        let trend = match self.net_rate {
+            Some(rate) if rate > 0.0 => return None,
+            Some(rate) if rate < 0.0 => ", and the lag is growing",
+            Some(_) => ", and not catching up",
+            None => "",
+        };
+        is_behind.then(|| format!("{} behind{trend}", counted(backlog, "message")))
+    }
+
+    /// The command for the details of a finding that the caller may run.
+    fn command(&self, kind: AttentionKind) -> String {
+        let (verb, flag) = match kind {
+            _ if self.is_foreign => ("group describe", format!(" --tenant {}", self.tenant)),
+            AttentionKind::PausedKeys => ("group paused", format!(" --topic={}", self.topic)),
+            AttentionKind::DeadLetters => ("dlq list", format!(" --topic={}", self.topic)),
+            _ => ("group describe", String::new()),
+        };
+        let group = quote(self.group);
+        // A client chooses the name, which must not become a flag.
+        if self.group.starts_with('-') {
+            format!("corelog {verb}{flag} -- {group}")
+        } else {
+            format!("corelog {verb} {group}{flag}")
+        }
+    }
+}
+
+/// The cause and the remedy of a stall, unless it ends by itself or is the consequence of another finding.
+fn describe_stall(stall: Stall) -> Option<(&'static str, &'static str)> {
+    Some(match stall {
+        Stall::FailedMessage | Stall::Gap | Stall::Draining | Stall::OrderChange => return None,
+        Stall::Paused => ("the group is paused", "run `corelog group resume`"),
+        Stall::Outage => (
+            "nearly all messages fail",
+            "fix the workers or what they call; delivery resumes automatically",
+        ),
+        Stall::DeadLetterRate => (
+            "a partition has reached corelog.dead_letter.max.per.minute",
+            "fix the workers; delivery resumes automatically",
+        ),
+        Stall::DeadLetterTopic => (
+            "the dead-letter topic does not accept messages",
+            "check that it exists and has a leader, and check the disk and the quotas stored_bytes and partitions",
+        ),
+        Stall::StateLimit => (
+            "too many messages or keys are waiting",
+            "resume paused keys, or raise share_bytes_per_core or the quota stored_bytes",
+        ),
+        Stall::Unreadable => (
+            "a partition or the group's state cannot be read",
+            "check `corelog cluster health` and the broker's log",
+        ),
+    })
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+fn finding(
+    kind: AttentionKind,
+    severity: AttentionSeverity,
+    problem: String,
+    remedy: &str,
+) -> AttentionItem {
+    AttentionItem {
+        kind: kind.into(),
+        severity: severity.into(),
+        tenant: None,
+        group: None,
+        topic: None,
+        problem,
+        remedy: remedy.to_owned(),
+        command: None,
+    }
+}
+
+/// Collects the findings of one response.
+#[derive(Debug, Default)]
+pub struct Findings(Vec<AttentionItem>);
+
+impl Findings {
+    /// Adds the problems of the cluster.
+    pub fn check_health(&mut self, health: ClusterHealth) {
+        for (status, (problem, remedy)) in health.into_problems() {
+            let severity = match status {
+                HealthStatus::Unavailable => AttentionSeverity::Critical,
+                HealthStatus::Degraded => AttentionSeverity::Warning,
+                HealthStatus::Healthy => AttentionSeverity::Info,
+            };
+            self.0
+                .push(finding(AttentionKind::Health, severity, problem, &remedy));
+        }
+    }
+
+    /// Adds what keeps a group from finishing the messages of a topic.
+    pub fn check_group(&mut self, figures: &GroupFigures<'_>) {
+        use AttentionSeverity::{Critical, Warning};
+        let mut add = |kind, severity, problem, remedy: &str| {
+            self.0.push(AttentionItem {
+                tenant: Some(figures.tenant.to_owned()),
+                group: Some(figures.group.to_owned()),
+                topic: Some(figures.topic.to_owned()),
+                command: Some(figures.command(kind)),
+                ..finding(kind, severity, problem, remedy)
+            });
+        };
+        if figures.retention_percent > RETENTION_PERCENT_MAX {
+            let problem = format!(
+                "unread messages are about to expire: the oldest has used {}% of the topic's retention",
+                figures.retention_percent
+            );
+            let remedy = "raise the retention with `corelog topic alter`, then let the group catch up; delete an abandoned group";
+            add(AttentionKind::Expiry, Critical, problem, remedy);
+        }
+        if figures.paused_keys > 0 {
+            let problem = format!(
+                "{} after a failure or a gap, with at least {} waiting",
+                counted(figures.paused_keys, "paused key"),
+                counted(figures.paused_records, "message")
+            );
+            let remedy = "fix the cause and run `corelog dlq redrive`, or give the message up with `corelog group skip`";
+            add(AttentionKind::PausedKeys, Warning, problem, remedy);
+        }
+        for (cause, remedy) in figures.stalls.iter().copied().filter_map(describe_stall) {
+            let problem = format!("delivery has stopped, because {cause}");
+            add(AttentionKind::Stall, Warning, problem, remedy);
+        }
+        if figures.dead_letters > 0 {
+            let problem = format!(
+                "{} not redriven",
+                counted(figures.dead_letters, "dead letter")
+            );
+            let remedy = "fix the cause and run `corelog dlq redrive`, or discard them with `corelog topic delete-records` on the dead-letter topic";
+            add(AttentionKind::DeadLetters, Warning, problem, remedy);
+        }
+        if let Some(problem) = figures.lag_problem() {
+            let remedy = "start the missing consumers, or add more; delete an abandoned group";
+            add(AttentionKind::Lag, Warning, problem, remedy);
+        }
+    }
+
+    /// Adds one finding for all the quotas that a tenant has nearly or fully used.
+    pub fn check_quotas(&mut self, tenant: &str, quotas: &Quotas, usage: &TenantUsage) {
+        let mut severity = AttentionSeverity::Warning;
+        let mut reached = Vec::new();
+        for (quota, &limit) in quotas {
+            let used = usage.get(quota).map_or(0, |usage| usage.used);
+            // A limit of zero without usage only switches a feature off.
+            if used == 0 || used.saturating_mul(100) < limit.saturating_mul(QUOTA_PERCENT_MIN) {
+                continue;
+            }
+            if *quota == Quota::StoredBytes && used >= limit {
+                severity = AttentionSeverity::Critical;
+            }
+            reached.push(format!("{} ({used} of {limit})", quota.name()));
+        }
+        if reached.is_empty() {
+            return;
+        }
+        let problem = format!("at or near the quota {}", reached.join(", "));
+        let remedy = "reduce the usage, or raise the limit with `corelog quota set`";
+        self.0.push(AttentionItem {
+            tenant: Some(tenant.to_owned()),
+            command: Some(format!("corelog tenant describe {tenant}")),
+            ..finding(AttentionKind::Quota, severity, problem, remedy)
+        });
+    }
+
+    /// States that groups were not examined, so that their absence is not taken for health.
+    pub fn note_omitted_groups(&mut self) {
+        self.0.push(finding(
+            AttentionKind::Incomplete,
+            AttentionSeverity::Info,
+            String::from("some groups were not examined, because there are too many or their partitions are unavailable"),
+            "check them with `corelog group describe`",
+        ));
+    }
+
+    /// The number of findings.
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// 200 with the findings, the most severe first.
+    pub fn response(self) -> HttpResponse {
+        let mut findings = self.0;
+        findings.sort_by_key(|finding| finding.severity.known());
+        HttpResponse::json(200, &AttentionList { findings })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lag_is_reported_if_it_is_old_and_does_not_shrink() {
+        let old = Some(LAG_AGE_MS_MIN);
+        for (records, scheduled_records, age_ms, net_rate, expected) in [
+            (5, 0, old, None, Some("5 messages behind")),
+            (
+                1,
+                0,
+                old,
+                Some(-1.0),
+                Some("1 message behind, and the lag is growing"),
+            ),
+            (
+                5,
+                0,
+                old,
+                Some(0.0),
+                Some("5 messages behind, and not catching up"),
+            ),
+            (5, 0, old, Some(1.0), None),
+            (50_000, 0, Some(LAG_AGE_MS_MIN - 1), Some(-1.0), None),
+            (5_003, 5_000, old, None, None),
+            (1_001, 1, old, None, Some("1000 messages behind")),
+            (5, 0, None, None, None),
+        ] {
+            let figures = GroupFigures {
+                records,
+                scheduled_records,
+                age_ms,
+                net_rate,
+                ..GroupFigures::default()
+            };
+            assert_eq!(figures.lag_problem().as_deref(), expected, "{figures:?}");
+        }
+    }
+
+    #[test]
+    fn name_of_a_group_cannot_change_the_command() {
+        for (group, expected) in [
+            ("a;$(b)", "corelog group paused 'a;$(b)' --topic=t"),
+            (
+                "--http=other",
+                "corelog group paused --topic=t -- '--http=other'",
+            ),
+        ] {
+            let figures = GroupFigures {
+                group,
+                topic: "t",
+                ..GroupFigures::default()
+            };
+            assert_eq!(figures.command(AttentionKind::PausedKeys), expected);
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! `/v1/attention`: applies the rules of [`Findings`] to the figures that the health check and the metrics use.
+//!
+//! Invariant: a caller learns only of the groups, topics and tenants that it may describe.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use corelog_engine::ids::TenantId;
+use corelog_engine::request::GroupListing;
+use corelog_engine::tenant::{Action, GroupAccess, Tenant, TenantAccess};
+use corelog_net::http::attention::{Findings, GroupFigures};
+use corelog_net::http::cluster_health::ClusterHealth;
+use corelog_net::http::{HttpResponse, Problem};
+use corelog_runtime::tenants::consume_budget;
+use corelog_runtime::timeout;
+
+use super::group_lags::{GROUPS_MAX, GroupMetrics, Logs, lags_of};
+use crate::http::context::{RequestContext, entry_work, offload_if_large};
+use crate::service::{Routing, Service};
+
+/// The time for each step that asks other brokers. One that hangs must not withhold the findings about itself.
+const STEP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Lists what needs attention. Operators and monitors get the health of the cluster and the findings of all tenants.
+pub(crate) async fn list_findings(context: &RequestContext) -> Result<HttpResponse, Problem> {
+    let service = &context.service.with_routing(Routing::ClusterWithoutRetries);
+    let mut findings = Findings::default();
+    if service.sees_all_tenants() {
+        let broker = context.shard.settings().broker;
+        let view = context.shard.cluster_view();
+        let health = service
+            .cluster()
+            .describe(|image| ClusterHealth::evaluate(broker, image, &view))?;
+        findings.check_health(health);
+    }
+    check_groups(service, &mut findings).await;
+    check_quotas(service, &mut findings).await?;
+    // Without valid credentials, everything would have been omitted without an error. After the control lease, an operator still
+    // gets the health, and the groups are reported as not examined.
+    if !service.sees_all_tenants() {
+        service.require_session()?;
+    }
+    let work = entry_work(findings.count());
+    Ok(offload_if_large(service, work, move || findings.response()).await)
+}
+
+async fn check_groups(service: &Service, findings: &mut Findings) {
+    let listed = timeout(STEP_TIMEOUT, visible_groups(service)).await;
+    let (groups, is_complete) = listed.unwrap_or_default();
+    let lags = lags_of(service, groups, Logs::new(), STEP_TIMEOUT).await;
+    let mut figures = Vec::from_iter(lags.series.iter().map(|series| figures_of(service, series)));
+    let count_dead_letters = async {
+        for (entry, series) in figures.iter_mut().zip(&lags.series) {
+            let Some(share) = series.share.as_ref().filter(|share| share.unredriven > 0) else {
+                continue;
+            };
+            consume_budget().await;
+            let names = (entry.tenant, entry.group, entry.topic);
+            let paused_or_skipped = share.paused_keys.saturating_add(share.skipped);
+            entry.dead_letters = service
+                .lag()
+                .open_dead_letters(names, share.unredriven, paused_or_skipped)
+                .await;
+        }
+    };
+    let is_counted = timeout(STEP_TIMEOUT, count_dead_letters).await.is_some();
+    for entry in &figures {
+        consume_budget().await;
+        findings.check_group(entry);
+    }
+    if !is_complete || !is_counted || lags.omitted_groups > 0 || service.require_session().is_err()
+    {
+        findings.note_omitted_groups();
+    }
+}
+
+/// The groups that the principal may describe, and whether those are all.
+async fn visible_groups(service: &Service) -> (Vec<(TenantId, String)>, bool) {
+    if service.sees_all_tenants() {
+        let responses = service.groups().of_all_tenants().await;
+        let is_complete = responses.iter().all(Result::is_ok);
+        return (
+            responses.into_iter().flatten().flatten().collect(),
+            is_complete,
+        );
+    }
+    let mut groups = Vec::new();
+    let visit = async |listing: GroupListing| {
+        // One more than are examined shows that some were omitted.
+        if groups.len() > GROUPS_MAX {
+            return ControlFlow::Break(());
+        }
+        if service.permits(Action::Group(GroupAccess::Describe, &listing.group)) {
+            groups.push((service.principal().tenant_id, listing.group));
+        }
+        ControlFlow::Continue(())
+    };
+    let is_complete = service.groups().list("", visit).await.is_ok();
+    (groups, is_complete)
+}
+
+fn figures_of<'a>(service: &Service, series: &'a GroupMetrics) -> GroupFigures<'a> {
+    let figures = GroupFigures {
+        tenant: &series.tenant,
+        group: &series.group,
+        topic: &series.topic,
+        is_foreign: series.tenant != service.principal().tenant,
+        records: series.records,
+        paused_records: series.paused_records,
+        age_ms: series.age_ms,
+        net_rate: series.net_rate,
+        retention_percent: series.retention_percent,
+        ..GroupFigures::default()
+    };
+    match &series.share {
+        Some(share) => GroupFigures {
+            scheduled_records: share.scheduled,
+            paused_keys: share.paused_keys,
+            stalls: &share.stalls,
+            ..figures
+        },
+        None => figures,
+    }
+}
+
+async fn check_quotas(service: &Service, findings: &mut Findings) -> Result<(), Problem> {
+    let limits = |tenant: &Tenant| (tenant.id, tenant.name.clone(), tenant.quotas.clone());
+    let tenants = if service.sees_all_tenants() {
+        service.cluster().describe(|image| {
+            let tenants = image.registry().tenants();
+            Vec::from_iter(
+                tenants
+                    .filter(|tenant| !tenant.quotas.is_empty())
+                    .map(limits),
+            )
+        })?
+    } else if service.permits(Action::Tenant(
+        TenantAccess::Describe,
+        &service.principal().tenant,
+    )) {
+        vec![service.tenants().read(None, limits)?]
+    } else {
+        Vec::new()
+    };
+    for (id, name, quotas) in tenants {
+        consume_budget().await;
+        findings.check_quotas(&name, &quotas, &service.tenants().usage(id));
+    }
+    Ok(())
+}
