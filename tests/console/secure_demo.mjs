@@ -9,24 +9,32 @@ await run(async ({ page, api, open, follow, see, seeAll, click, fill, card }) =>
     await fill("Password", password);
     await click("Sign in");
   }
+  /** Waits until each of the `count` series of the page's charts has shown a value above zero. */
+  async function seeChartsMove(count) {
+    // One broker replicates nothing, and collects publishes only under a heavy load.
+    const series = page.locator(".chart figcaption span", { hasNotText: /replication|collection/ }).locator("b");
+    await until(`${count} series`, async () => (await series.count()) === count);
+    await Promise.all((await series.all()).map((value) => value.getByText(/[1-9]/).waitFor()));
+  }
   await open("");
   await signIn("admin", "wrong");
   await page.getByRole("alert").waitFor();
   await signIn("admin", input.password);
-  await see("Cluster healthy");
-  await see(/^[1-9][\d,]*\/s$/, card("Throughput"));
-  await see(/^[\d.]+ (µs|ms|s)$/, card("Latency"));
+  await see("Group demo-ledger", card("Needs attention"));
+  await seeChartsMove(9);
   await follow("Tenants");
   await follow("demo-shop");
   await see("200/s", card("Quotas"));
   await follow("Groups");
   await follow("demo-analytics");
   await see("Catch-up time");
+  await seeChartsMove(1);
   await follow("Dead letters");
   await follow("demo-ledger");
   await see("account-13", card("Paused keys"));
   await see("the payload is not JSON", card("Dead letters"));
   await open("topic", { topic: "demo-orders" });
+  await seeChartsMove(1);
   // On a busy machine, the demo alone stays below the 100 kB/s that make its key hot.
   const messages = Array(5).fill({ message_key: "customer-42", payload: "x".repeat(100_000) });
   await until("the hot key", async () => {

@@ -16,6 +16,8 @@ mod group_growth;
 mod http;
 mod kafka;
 mod metrics;
+mod migration;
+mod monitoring;
 mod native_client;
 mod partitions;
 mod payloads;

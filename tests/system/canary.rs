@@ -161,12 +161,22 @@ fn broker_failures_and_a_canary_crash_raise_no_alarm() {
     canary.start(flags);
     (1..=3).for_each(|broker| canary.wait_for_broker(broker));
     assert_eq!(canary.sum("broker_covered"), 3.0);
+    for name in [
+        "published_total",
+        "acknowledged_total",
+        "last_reconciliation_timestamp_seconds",
+    ] {
+        assert!(canary.sum(name) > 0.0, "{name}");
+    }
 
     cluster.brokers[0].kill9().unwrap();
     canary.wait_for_increase("verified_total", 30.0);
     // Without a majority, publishes fail or have unknown outcomes.
     cluster.brokers[1].kill9().unwrap();
     canary.wait_for_increase("failed_total", 3.0);
+    wait::until("a message is pending", || {
+        canary.sum("pending_messages") > 0.0 && canary.sum("oldest_pending_seconds") > 0.0
+    });
     canary.assert_no_violation();
 
     canary.kill9();

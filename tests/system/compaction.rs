@@ -144,6 +144,11 @@ fn returning_replica_does_not_restore_a_deleted_key() {
         || stored(fixture.broker(), &fixture),
         |records| *records == ["1 b=1", "2 a="],
     );
+    let brokers = &fixture.cluster.brokers;
+    let lagging = |broker: &Broker| broker.counter("corelog_compaction_lagging_partitions");
+    wait::until("the leader reports the lagging replica", || {
+        brokers.iter().flat_map(lagging).sum::<u64>() > 0
+    });
     fixture.cluster.start_stopped().unwrap();
     for broker in &fixture.cluster.brokers {
         wait::for_state(|| stored(broker, &fixture), |records| *records == ["1 b=1"]);

@@ -62,6 +62,17 @@ fn start_logged(source: &Fixture, target: &Fixture) -> (Running, PathBuf) {
     (Running(command.spawn().unwrap()), log)
 }
 
+fn connect_to_metrics(log: &Path) -> http::Connection {
+    let messages = fs::read_to_string(log).unwrap();
+    let (_, url) = messages.split_once("metrics on http://").unwrap();
+    http::Connection::open(url.split_once('/').unwrap().0).unwrap()
+}
+
+#[track_caller]
+fn wait_for_metric(log: &Path, name: &str) {
+    wait::until(name, || connect_to_metrics(log).counter(name).unwrap() > 0);
+}
+
 #[track_caller]
 fn wait_for_message(log: &Path, message: &str) {
     wait::for_state(
@@ -522,12 +533,12 @@ fn mirror_copies_backlogs_of_local_tiered_and_compacted_topics() {
     let (mirror, log) = start_logged(&source, &target);
     wait_until_copied(&source, &target);
     wait::for_state(|| partition_state(&target, "tiered", 0), has_remote_records);
-    let messages = fs::read_to_string(log).unwrap();
-    let (_, url) = messages.split_once("metrics on http://").unwrap();
     let scrape = || {
-        let mut connection = http::Connection::open(url.split_once('/').unwrap().0).unwrap();
-        String::from_utf8(connection.request("GET", "/metrics", &[]).unwrap().body).unwrap()
+        let response = connect_to_metrics(&log).request("GET", "/metrics", &[]);
+        String::from_utf8(response.unwrap().body).unwrap()
     };
+    wait_for_metric(&log, "corelog_mirror_bytes_total");
+    wait_for_metric(&log, "corelog_mirror_compared_timestamp_seconds");
     for line in [
         "corelog_mirror_records_total{topic=\"prices\"} 3\n",
         "corelog_mirror_lag_records{topic=\"tiered\"} 0\n",
@@ -814,6 +825,34 @@ fn backlog_with_payloads_in_consecutive_responses_is_copied() {
 }
 
 #[test]
+fn metrics_show_the_lag_and_the_records_that_the_source_has_deleted() {
+    let source = Fixture::standalone();
+    let target = Fixture::standalone();
+    source.create_topic("orders", 1, json!({}));
+    source.publish("orders", &[("a", "copied")]);
+    let (_mirror, log) = start_logged(&source, &target);
+    wait_until_copied(&source, &target);
+    let limit = |bytes: Value| {
+        let quotas = json!({ "stored_bytes": bytes });
+        target.call("PATCH", "/v1/tenants/default/quotas", &quotas);
+    };
+    limit(json!(1));
+    wait::until("the mirror falls behind", || {
+        source.publish("orders", &[("a", "late")]);
+        let lag = connect_to_metrics(&log).counter("corelog_mirror_lag_seconds");
+        lag.unwrap() > 0
+    });
+    wait_for_metric(&log, "corelog_mirror_lag_bytes");
+
+    let end = partition_state(&source, "orders", 0)["high_watermark"].take();
+    let offsets = json!({ "offsets": [{ "partition": 0, "offset": end }] });
+    source.post("/v1/topics/orders/messages:delete", offsets);
+    source.publish("orders", &[("a", "kept")]);
+    limit(Value::Null);
+    wait_for_metric(&log, "corelog_mirror_skipped_records_total");
+}
+
+#[test]
 fn mirror_stops_if_the_source_loses_copied_records() {
     let mut source = Fixture::standalone();
     let target = Fixture::standalone();
@@ -837,6 +876,7 @@ fn mirror_stops_if_the_source_loses_copied_records() {
     assert_eq!(status(&source, &target)[0]["state"], "diverged");
     source.publish("orders", &[("a", "new")]);
     wait_for_message(&log, "offset 1 has another record in the source");
+    wait_for_metric(&log, "corelog_mirror_problems");
     // Both clusters now have the same offsets.
     assert_eq!(status(&source, &target)[0]["state"], "diverged");
     assert!(fail("switchover *", &source, &target).contains("the source has lost"));

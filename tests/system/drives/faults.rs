@@ -99,6 +99,7 @@ fn failed_drive_is_rebuilt_and_replaced() {
         faulty.display()
     );
     assert_eq!(broker.counter(&series).unwrap(), 1);
+    assert!(broker.counter("corelog_log_failures_total").unwrap() > 0);
     let described = broker
         .kafka()
         .unwrap()

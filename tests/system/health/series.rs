@@ -51,9 +51,17 @@ fn leader_reports_ingress_and_follower_lag_of_a_partition() {
     assert!(appended > 0 && total(&zones.brokers, &bytes) > 60);
     assert_eq!(total(&zones.brokers, &lag), 0);
 
+    assert!(total(&zones.brokers, "corelog_leaderships_acquired_total") > 0);
+
     zones.brokers[2].kill9().unwrap();
     publish(&zones.brokers[0], TOPIC, 0);
     wait::until("the follower lags", || total(&zones.brokers[..2], &lag) > 0);
+    for name in [
+        "corelog_follower_lag_records",
+        "corelog_cluster_under_replicated_partitions",
+    ] {
+        wait::until(name, || total(&zones.brokers[..2], name) > 0);
+    }
     zones.start_stopped().unwrap();
     wait::until("the follower catches up", || {
         total(&zones.brokers, &lag) == 0

@@ -5,6 +5,7 @@ use std::process::Command;
 use corelog_harness::broker::binary;
 use corelog_harness::wait;
 use corelog_harness::zones::{BrokerSpec, TestCluster};
+use corelog_steps::tiering::wait_for_counter;
 
 use crate::load::Load;
 
@@ -44,4 +45,5 @@ fn tenant_moves_to_its_pool_under_load() {
         || String::from_utf8(corelog("cluster status").stdout).unwrap(),
         |status| status.contains("gold") && status.contains("outside their tenant's pool"),
     );
+    wait_for_counter(&cluster.brokers[0], "corelog_cluster_misplaced_replicas");
 }
