@@ -41,6 +41,7 @@ pub mod record;
 pub mod recovery;
 pub mod share;
 pub mod tenant;
+mod refused_topics;
 mod remote_log;
 pub mod settings;
 mod size_limit;
@@ -70,6 +71,7 @@ pub use record::{
     MetadataRecord, PartitionAssignment, RedriveChange, ReplicaAssignment, SubscriptionCreated,
     TopicCreated, TopicRestored,
 };
+pub use refused_topics::REFUSED_TOPICS_MAX;
 pub use remote_log::{ManifestSummary, RemoteChange, RemoteLog};
 pub use settings::{
     ClusterConfig, ClusterConfigChange, ClusterSetting, Config, ConfigSource, Durability,

@@ -87,6 +87,16 @@ pub enum MetadataRecord {
     /// Creates a topic.
     #[n(5)]
     TopicCreated(#[n(0)] TopicCreated),
+    /// Keeps a topic whose creation was refused from being created automatically.
+    #[n(140)]
+    TopicRefused {
+        /// The tenant.
+        #[n(0)]
+        tenant: TenantId,
+        /// The name of the topic.
+        #[cbor(n(1), decode_with = "bounded::<STRING_BYTES_MAX, _, _>")]
+        name: String,
+    },
     /// Deletes a topic with its partitions and their logs.
     #[n(6)]
     TopicDeleted {

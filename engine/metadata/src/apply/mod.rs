@@ -131,6 +131,10 @@ impl Image {
                 self.change_registry(author.as_ref(), change)
             }
             MetadataRecord::TopicCreated(created) => self.create_topic(created),
+            MetadataRecord::TopicRefused { tenant, name } => {
+                self.add_refused_topic(*tenant, name);
+                Ok(Applied::Nothing)
+            }
             MetadataRecord::TopicRestored(restored) => self.restore_topic(restored),
             MetadataRecord::RestoreAborted(topic) => self.abort_restore(*topic),
             MetadataRecord::TopicDeleted {
@@ -468,6 +472,7 @@ impl Image {
             self.check_partition_quota(&created.tenant, created.partitions.len())
                 .map_err(ApplyError::Tenant)?;
         }
+        self.remove_refused_topic(created.tenant_id.unwrap_or(TenantId::ZERO), &created.name);
         let topic = Topic {
             id,
             tenant: created.tenant.clone(),

@@ -115,6 +115,7 @@ impl Image {
         if let RegistryChange::DeleteTenant { tenant } = change {
             self.producer_epochs.remove(tenant);
             self.group_configs.remove(tenant);
+            self.refused_topics.remove(tenant);
         }
         Ok(self
             .registry

@@ -78,6 +78,9 @@ pub struct Image {
     /// The topics that had one replica when the second zone joined, or may have had.
     #[cbor(n(12), skip_if = "BTreeSet::is_empty")]
     pub(crate) early_topics: BTreeSet<TopicId>,
+    /// The checksums of the names whose creation was refused, oldest first.
+    #[cbor(n(13), skip_if = "BTreeMap::is_empty")]
+    pub(crate) refused_topics: BTreeMap<TenantId, Vec<u32>>,
 }
 
 /// The latest epoch of each producer of one tenant whose epoch was bumped.

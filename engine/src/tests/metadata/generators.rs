@@ -197,6 +197,7 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
             if pins { MetadataRecord::PartitionPinned(id) } else { MetadataRecord::PartitionsUnpinned }
         }),
         1 => partition_id().prop_map(MetadataRecord::PartitionUnpinned),
+        1 => "[a-c]".prop_map(|name| MetadataRecord::TopicRefused { tenant: crate::ids::TenantId::ZERO, name }),
         1 => partition_id().prop_map(|id| MetadataRecord::RestoreAborted(id.topic)),
         1 => (partition_id(), 0..4_u8, 0..3).prop_map(|(PartitionId { topic, .. }, factor, kind)| match kind {
             0 => MetadataRecord::ReplicationRequested { topic, factor },

@@ -642,6 +642,16 @@ fn log_start_records() -> Vec<MetadataRecord> {
     }])]
 }
 
+fn refusal_records() -> (Vec<Image>, Vec<MetadataRecord>) {
+    let mut image = Image::new();
+    let records = vec![MetadataRecord::TopicRefused {
+        tenant: TenantId::ZERO,
+        name: "orders".into(),
+    }];
+    apply_all(&mut image, &records);
+    (vec![image], records)
+}
+
 #[test]
 fn stored_form_is_stable() {
     let records = initial_records();
@@ -688,6 +698,7 @@ fn stored_form_is_stable() {
             Vec::new(),
             vec![MetadataRecord::RestoreAborted(TopicId([7; 16]))],
         ),
+        refusal_records(),
     ] {
         for image in images {
             let bytes = image.encode_snapshot();

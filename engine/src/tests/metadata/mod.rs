@@ -9,6 +9,7 @@ mod elections;
 mod encoding;
 mod generators;
 mod golden;
+mod refused_topics;
 mod subscriptions;
 pub(crate) mod tenants;
 mod topic_settings;

@@ -8,7 +8,6 @@ pub mod replicas;
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::catalog::Catalog;
-use corelog_engine::controller::TopicRequest;
 use corelog_engine::ids::TopicId;
 use corelog_engine::metadata::Topic;
 use corelog_engine::metadata::topic_name::check_topic_name;
@@ -110,7 +109,8 @@ async fn requested_topics(call: &Call, request: &MetadataRequest) -> Vec<Metadat
             let Some(name) = missing_topic(call, topic_key(topic)) else {
                 continue;
             };
-            match create(call, &name).await {
+            let created = call.service.topics().create_with_defaults(&name).await;
+            match created.map_err(|error| error.rejection) {
                 Ok(()) | Err(Rejection::TopicAlreadyExists) => {}
                 Err(rejection) => {
                     rejections.insert(TopicKey::Name(name), rejection);
@@ -206,17 +206,6 @@ fn missing_topic(call: &Call, key: TopicKey) -> Option<WireString> {
         .service
         .catalog(|catalog| catalog.unaudited().topic(&name).err())?;
     (error == Rejection::UnknownTopicOrPartition && check_topic_name(&name).is_ok()).then_some(name)
-}
-
-async fn create(call: &Call, name: &str) -> Result<(), Rejection> {
-    let request = TopicRequest {
-        name: name.to_owned(),
-        partitions: -1,
-        replication_factor: -1,
-        ..TopicRequest::default()
-    };
-    let created = call.service.topics().create(request).await;
-    created.map(drop).map_err(|rejection| rejection.rejection)
 }
 
 /// DescribeCluster: returns the brokers without topic metadata.

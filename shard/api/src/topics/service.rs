@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use corelog_engine::controller::{TopicChange, TopicRequest};
 use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{Image, Topic, TopicTag};
+use corelog_engine::metadata::topic_name::check_topic_name;
+use corelog_engine::metadata::{Image, MetadataRecord, Topic, TopicTag};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_runtime::tenants::consume_budget;
@@ -140,6 +141,53 @@ impl Topics<'_> {
         self.service.check_control_lease(false)
     }
 
+    /// Creates a topic with the defaults, because a client has referred to it.
+    ///
+    /// # Errors
+    /// Those of [`Self::create`], and [`Rejection::UnknownTopicOrPartition`] if a creation with other settings was refused.
+    pub async fn create_with_defaults(self, name: &str) -> Result<(), DetailedRejection> {
+        self.service
+            .authorize(Action::Topic(TopicAccess::Create, name))?;
+        let shard = &self.service.shard;
+        let tenant = self.service.principal().tenant_id;
+        let is_refused = || shard.image(|image| image.is_topic_refused(tenant, name));
+        if !is_refused() {
+            // Another broker may have just refused the topic. The creation that follows is paced.
+            shard.commit_metadata(|_, _| Ok(Vec::new())).await?;
+        }
+        if is_refused() {
+            return Err(Rejection::UnknownTopicOrPartition.into());
+        }
+        let request = TopicRequest {
+            name: name.to_owned(),
+            partitions: -1,
+            replication_factor: -1,
+            ..TopicRequest::default()
+        };
+        self.create(request).await.map(drop)
+    }
+
+    /// Keeps a topic from being created with the defaults, after its creation has failed with `rejection`.
+    async fn record_refusal(self, name: String, rejection: Rejection) {
+        // After any other retriable error, the metadata log is unavailable or busy, and clients repeat the request.
+        let is_refusal = rejection == Rejection::PolicyViolation
+            || (!rejection.is_retriable() && rejection != Rejection::TopicAlreadyExists);
+        if !is_refusal || check_topic_name(&name).is_err() {
+            return;
+        }
+        let tenant = self.service.principal().tenant_id;
+        let recorded = self.service.shard.commit_metadata(move |image, _| {
+            if image.is_topic_refused(tenant, &name) {
+                return Ok(Vec::new());
+            }
+            let name = name.clone();
+            Ok(vec![MetadataRecord::TopicRefused { tenant, name }])
+        });
+        if let Err(error) = recorded.await {
+            tracing::warn!(%error, "failed to record a refused topic, which may still be created automatically");
+        }
+    }
+
     /// Creates a topic in the principal's tenant. `request.tenant` is ignored.
     pub async fn create(self, mut request: TopicRequest) -> TopicResult {
         self.service
@@ -148,17 +196,23 @@ impl Topics<'_> {
         request.tenant_id = Some(self.service.principal().tenant_id);
         let resource = format!("topic {}/{}", request.tenant, request.name);
         let validate_only = request.validate_only;
+        let wants_defaults = request.partitions == -1
+            && request.replication_factor == -1
+            && request.assignments.is_empty()
+            && request.configs.is_empty();
         let creation = async {
             self.service.pace_metadata_change().await?;
+            let name = request.name.clone();
             let message = |reply| ToSupport::CreateTopic(request, reply);
-            self.service
-                .shard
-                .call_support(message)
-                .await
-                .inspect_err(|error| {
-                    self.service.meter.count(error.rejection);
-                    self.service.count_placement_rejection(error.rejection);
-                })
+            let created = self.service.shard.call_support(message).await;
+            if let Err(error) = &created {
+                self.service.meter.count(error.rejection);
+                self.service.count_placement_rejection(error.rejection);
+                if !validate_only && !wants_defaults {
+                    self.record_refusal(name, error.rejection).await;
+                }
+            }
+            created
         };
         let plan = if validate_only {
             creation.await?
