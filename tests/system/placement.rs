@@ -191,12 +191,12 @@ fn checks_start_with_the_contract() {
         |hash| publish_to(&fixture, &key, partition(hash, &key, 6)).ends_with("status 0\n");
     assert_eq!(KeyHash::ALL.map(publish), [true; 3]);
     assert_eq!(fixture.get(TOPIC).get("placement"), None);
-    let warning = "were not checked";
-    let altered = corelog(&fixture, "topic alter t -c corelog.order=key");
-    assert!(altered.contains(warning), "{altered}");
-    let altered = corelog(&fixture, "topic alter t -c retention.ms=2d");
-    assert!(!altered.contains(warning), "{altered}");
-    assert!(publish(KeyHash::Fnv1a));
+    let refused = corelog(&fixture, "topic alter t -c corelog.order=key");
+    assert!(refused.contains("of 3 recent keys"), "{refused}");
+    corelog(
+        &fixture,
+        "topic alter t -c corelog.order=key -c corelog.partitioner=fnv1a",
+    );
     assert_eq!(KeyHash::ALL.map(publish), [false, false, true]);
 
     // A paused key is found in the partition of the topic's partitioner.

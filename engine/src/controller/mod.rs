@@ -35,6 +35,7 @@ mod placement;
 // Requests that any broker can convert into records.
 mod brokers;
 mod topics;
+mod stored_keys;
 mod topic_changes;
 mod subscriptions;
 mod restores;
@@ -101,6 +102,7 @@ pub use subscriptions::{
     find_subscription, remove_group, set_redrive_state, subscribe, unsubscribe,
 };
 pub use tenants::{change_registry, ensure_initial_operator, reset_initial_operator};
+pub use stored_keys::StoredKeys;
 pub use topic_changes::{MirroredPartitions, TopicChange, change_topic};
 pub use topics::{
     TopicDefaults, TopicPlan, TopicRequest, create_topic, delete_topic, ensure_objects_topic,

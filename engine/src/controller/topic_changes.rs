@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use corelog_batch::SlotTable;
 
 use super::placement::{NewPartitions, check_leader_zone};
+use super::stored_keys::StoredKeys;
 use super::topics::{
     Placement, TopicDefaults, TopicPlan, check_brokers, check_expected_tag, check_segment_settings,
     check_settings_size, durability, find_topic, internal_topic_error,
@@ -42,6 +43,8 @@ pub struct TopicChange {
     pub mirrored: Option<MirroredPartitions>,
     /// The brokers of each new partition, leader first. If empty, the controller chooses them.
     pub assignments: Vec<Vec<i32>>,
+    /// The topic's recent keys, if the change starts to check keys and names no partitioner.
+    pub stored_keys: Option<StoredKeys>,
     /// If set, the change is rejected unless the topic still has this tag.
     pub expected: Option<TopicTag>,
     /// Validates the request without applying it.
@@ -315,6 +318,11 @@ fn update_placement(
             settings.start_key_checks();
         }
         settings.keep_hashes(topic.settings.enforced_hashes(topic.slot_map.is_some()))?;
+        if let Some(stored_keys) = change.stored_keys
+            && let Some(KeyPlacement::Auto(candidates)) = &mut settings.placement
+        {
+            *candidates = stored_keys.select(*candidates)?;
+        }
     }
     Ok(())
 }

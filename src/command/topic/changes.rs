@@ -162,12 +162,7 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
             format_duration_ms(new_ms)
         ));
     }
-    if had_unchecked_records && describe().is_ok_and(is_partitioner_undecided) {
-        output.note(&format!(
-            "the existing records of {topic} were not checked, so the next keys choose its partitioner; name that of its producers \
-             with `corelog topic alter {topic} --config corelog.partitioner=murmur2|crc32|fnv1a` (docs/partitions.md)"
-        ));
-    } else if arguments.partitions.is_some() && describe().is_ok_and(is_partitioner_undecided) {
+    if arguments.partitions.is_some() && describe().is_ok_and(is_partitioner_undecided) {
         output.note(&format!(
             "the keys of {topic} fit several partitioners, so the next keys choose one; if different clients publish to it, name that of \
              its Kafka producers with `corelog topic alter {topic} --config corelog.partitioner=murmur2|crc32|fnv1a` (docs/partitions.md)"
@@ -246,11 +241,6 @@ fn retention_ms(brokers: &AdminClient, topic: &str) -> Option<u64> {
 fn parse_retention(value: &str) -> Option<u64> {
     let retention_ms: i64 = value.parse().ok()?;
     Some(retention_ms.try_into().unwrap_or(u64::MAX))
-}
-
-/// Whether the topic has records and does not check their keys against a partitioner.
-fn has_unchecked_records(topic: TopicDescription<'_>) -> bool {
-    topic.placement.is_none() && has_records(&topic)
 }
 
 fn has_records(topic: &TopicDescription<'_>) -> bool {

@@ -2,6 +2,7 @@
 
 pub mod partitions;
 mod schemas;
+mod stored_keys;
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -228,7 +229,7 @@ impl Topics<'_> {
     }
 
     /// Alters the settings or the partition count of a topic.
-    pub async fn alter(self, change: TopicChange) -> TopicResult {
+    pub async fn alter(self, mut change: TopicChange) -> TopicResult {
         let adds_partitions = change.partitions.is_some() || !change.moved_slots.is_empty();
         let validate_only = change.validate_only;
         let mut resource = format!("topic {}", self.service.audit_name(change.topic));
@@ -263,6 +264,8 @@ impl Topics<'_> {
         }
         let alteration = async {
             self.service.pace_metadata_change().await?;
+            let stored_keys = Box::pin(self.stored_keys(&change)).await?;
+            change.stored_keys = stored_keys;
             let message = |reply| ToSupport::AlterTopic(change, reply);
             self.service
                 .shard

@@ -1,0 +1,158 @@
+//! Samples the newest keys of a topic that is about to check keys, so that they select its partitioner.
+//!
+//! The reads use the broker's authority, because a change of settings needs no Read access. No key reaches the client.
+
+use std::num::NonZeroU32;
+
+use bytes::Bytes;
+use corelog_batch::{DecompressStatus, Decompressor, batches, record_refs};
+use corelog_engine::controller::{StoredKeys, TopicChange};
+use corelog_engine::ids::{Offset, PartitionId};
+use corelog_engine::metadata::placement::KeyPlacement;
+use corelog_engine::metadata::{Isolation, Setting, Topic};
+use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::request::{Fetch, FetchPartition, Request, Response};
+use corelog_runtime::tenants::consume_bytes;
+use corelog_runtime::timeout;
+
+use super::Topics;
+use crate::fetch::service::RESERVE_TIMEOUT;
+use crate::mesh::ToSupport;
+use crate::reservation::Pool;
+use crate::service::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
+use crate::service::{Routing, Service};
+
+/// The sample has the last `RECORDS_MAX` offsets of at most `PARTITIONS_MAX` partitions.
+const PARTITIONS_MAX: usize = 16;
+const RECORDS_MAX: u64 = 64;
+
+/// The size limit of a read, and the part of a batch that is decompressed, in bytes.
+const READ_BYTES: usize = 2 << 20;
+
+/// A codec can exceed that part by one block. A batch with a larger block is left out. In bytes.
+const DECOMPRESSED_BYTES_MAX: usize = 8 << 20;
+
+/// How long a read waits for the object store, in milliseconds.
+const READ_WAIT_MS: u64 = 2_000;
+
+impl Topics<'_> {
+    /// The value of [`TopicChange::stored_keys`] for an authorized change. Fails if a partition is unavailable.
+    pub(super) async fn stored_keys(
+        self,
+        change: &TopicChange,
+    ) -> Result<Option<StoredKeys>, DetailedRejection> {
+        if !self.starts_detection(change).await? {
+            return Ok(None);
+        }
+        let service = self.service.with_routing(Routing::Cluster);
+        let ids = self.partition_ids(change.topic);
+        let count = NonZeroU32::new(ids.len() as u32).ok_or(Rejection::UnknownTopicId)?;
+        let describe =
+            |id: &PartitionId| service.send_as_broker(*id, Request::DescribePartition(*id));
+        let logs = fan_out(IN_FLIGHT_REQUESTS_MAX, &ids, describe).await;
+        let mut starts = Vec::new();
+        for (id, log) in ids.iter().zip(logs) {
+            let Response::Partition(log) = log? else {
+                return Err(Rejection::NotLeader.into());
+            };
+            if log.high_watermark > log.log_start_offset {
+                let start = Offset(log.high_watermark.get().saturating_sub(RECORDS_MAX));
+                starts.push((*id, start.max(log.log_start_offset)));
+            }
+        }
+        let mut keys = StoredKeys::default();
+        for (id, start) in starts.into_iter().take(PARTITIONS_MAX) {
+            let mut add = |key: &[u8]| keys.add(key, id.partition.get(), count);
+            read_keys(&service, id, start, &mut add).await?;
+        }
+        Ok(Some(keys))
+    }
+
+    /// Whether the change makes the topic check keys, and leaves their partitioner open.
+    async fn starts_detection(self, change: &TopicChange) -> Result<bool, DetailedRejection> {
+        let names = [Setting::Order.name(), Setting::Partitioner.name()];
+        let mut settings = change.settings.iter();
+        let is_relevant = settings.any(|(name, _)| names.contains(&name.as_str()));
+        // A mirror follows its source.
+        let is_unchecked = |topic: &Topic| {
+            let enforced = topic.settings.enforced_hashes(topic.slot_map.is_some());
+            enforced.is_none() && topic.settings.mirror_source().is_none()
+        };
+        let shard = &self.service.shard;
+        if !is_relevant || !shard.image(|image| image.topic(change.topic).is_some_and(is_unchecked))
+        {
+            return Ok(false);
+        }
+        let preview = TopicChange {
+            validate_only: true,
+            ..change.clone()
+        };
+        let message = |reply| ToSupport::AlterTopic(preview, reply);
+        let plan = shard.call_support(message).await?;
+        // All partitioners agree on a single partition.
+        Ok(plan.partitions > 1
+            && plan.settings.has_key_contract()
+            && matches!(plan.settings.placement, Some(KeyPlacement::Auto(_))))
+    }
+}
+
+/// Passes `add` the keys of one read from `start`.
+async fn read_keys(
+    service: &Service,
+    partition: PartitionId,
+    start: Offset,
+    add: &mut impl FnMut(&[u8]),
+) -> Result<(), Rejection> {
+    let reserve = service.shard.pools.reserve(Pool::Responses, READ_BYTES);
+    let reserved = timeout(RESERVE_TIMEOUT, reserve).await;
+    let mut reservation = reserved.ok_or(Rejection::Overloaded)?;
+    let fetch = Fetch {
+        partitions: vec![FetchPartition {
+            partition,
+            offset: start,
+            bytes_max: READ_BYTES,
+            leader_epoch: None,
+            last_fetched_epoch: None,
+            skips_deleted: true,
+        }],
+        bytes_min: 1,
+        bytes_max: READ_BYTES,
+        wait_until: service.shard.now().monotonic.plus_ms(READ_WAIT_MS),
+        client_zone: None,
+        isolation: Isolation::ReadUncommitted,
+        reader: None,
+        watcher: None,
+        session: None,
+    };
+    let response = service.send_as_broker(partition, Request::Fetch(fetch));
+    let Response::Fetched(mut parts) = response.await? else {
+        return Err(Rejection::NotLeader);
+    };
+    let part = parts.pop().ok_or(Rejection::NotLeader)?;
+    let regions = part.result.map_err(|error| error.rejection)?.batches;
+    if regions.is_empty() {
+        return Err(Rejection::RequestTimedOut);
+    }
+    reservation.resize(regions.iter().map(Bytes::len).sum::<usize>() + READ_BYTES);
+    for (header, batch) in regions.into_iter().flat_map(batches).map_while(Result::ok) {
+        if header.attributes.is_control() {
+            continue;
+        }
+        let Ok(mut decompressor) =
+            Decompressor::new(&batch, DECOMPRESSED_BYTES_MAX.max(batch.len()))
+        else {
+            continue;
+        };
+        let status = decompressor.advance(READ_BYTES);
+        let body = match &status {
+            Ok(DecompressStatus::Done(body)) => &body[..],
+            Ok(DecompressStatus::Pending) => decompressor.partial_output(),
+            Err(_) => &[],
+        };
+        let records = record_refs(&header, body).map_while(Result::ok);
+        let keys = records.filter_map(|record| record.key);
+        keys.take(RECORDS_MAX as usize).for_each(&mut *add);
+        consume_bytes(body.len()).await;
+    }
+    Ok(())
+}
