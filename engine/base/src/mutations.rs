@@ -274,6 +274,8 @@ pub enum Rule {
     DrainedByKey,
     /// A moved key waits for its unfinished messages in a source. If broken, it is delivered at once.
     HeldKeyBlocked,
+    /// A new order applies to the messages that a group has already read. If broken, they keep the previous one.
+    UnfinishedRekeyed,
     /// The delayed messages behind a blocked key go into its lane once room is short. If broken, they can fill the state.
     DelaysInLane,
     /// A new leader copies the messages of inherited leases. If broken, a later deletion loses their content.
@@ -294,7 +296,7 @@ pub enum Rule {
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 127] = [
+    pub const ALL: [Self; 128] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -414,6 +416,7 @@ impl Rule {
         Self::DeletedSourceDrained,
         Self::DrainedByKey,
         Self::HeldKeyBlocked,
+        Self::UnfinishedRekeyed,
         Self::DelaysInLane,
         Self::InheritedLeaseCopied,
         Self::DuplicateNeedsNoPin,

@@ -7,7 +7,8 @@
 //! 1. A retry topic's source exists and is not internal. Both have the same tenant, partition count,
 //!    durability and `min.insync.replicas`.
 //! 2. A group has at most one subscription to a topic, and none to its configured dead-letter topic.
-//! 3. The order that a topic's contract guarantees does not change while it has subscriptions.
+//! 3. After a cutover, the order that a topic's contract guarantees does not change while it has subscriptions. Their
+//!    retry logs rely on each other's order, and would not change it at the same time.
 //! 4. The number of subscriptions and of configured groups is limited for each tenant.
 
 use alloc::collections::BTreeMap;
@@ -245,10 +246,13 @@ impl Image {
         let old = source.settings.contract();
         let new = settings.contract();
         let count = self.retry_topics_on(source.id).count();
-        if count > 0 && old != new && (old.is_ordered() || new.is_ordered()) {
+        let changes_order = old != new && (old.is_ordered() || new.is_ordered());
+        let has_cutover = source.slot_map.as_ref().is_some_and(|map| map.epoch() > 0);
+        if count > 0 && changes_order && has_cutover {
             let detail = format!(
                 "cannot change corelog.order of topic {} from {} to {} while {count} group(s) have \
-                 delivery state for it; let them finish, delete them with `corelog group delete`, and retry",
+                 delivery state for it, because its keys have moved in a cutover; let them finish, \
+                 delete them with `corelog group delete`, and retry",
                 source.name,
                 old.name(),
                 new.name()

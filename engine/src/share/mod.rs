@@ -13,7 +13,8 @@
 //! 4. Under an ordered contract, a key or partition has one outstanding message, or one run of consecutive
 //!    messages, which is settled in order. Its successor is delivered only after the acknowledgment is
 //!    committed, or the dead letter if the key continues. A lost message holds back its successors until a
-//!    skip, unless the topic continues at a gap. Leases survive a failover.
+//!    skip, unless the topic continues at a gap. Leases survive a failover. A new order covers all unfinished
+//!    messages, once the leases of the previous one have ended.
 //! 5. Retries, dead letters and redrives keep a message's identity, content and history. Only an operator's
 //!    [`Correction`] replaces its value.
 //! 6. A failure produces exactly one dead letter, which is redriven at most once to its own group.

@@ -494,6 +494,9 @@ pub enum Stall {
     /// Nearly all messages fail, so only a few are delivered at intervals.
     #[n(8)]
     Outage,
+    /// `corelog.order` has changed, and the partition finishes what it has begun under the previous order.
+    #[n(9)]
+    OrderChange,
 }
 
 /// Message counts that are stored in the retry log, and so survive a failover.
@@ -649,7 +652,7 @@ impl LeasedRange {
 
 impl Stall {
     /// Every reason.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Paused,
         Self::FailedMessage,
         Self::StateLimit,
@@ -659,6 +662,7 @@ impl Stall {
         Self::Draining,
         Self::Gap,
         Self::Outage,
+        Self::OrderChange,
     ];
 
     /// The name in the HTTP API and in metrics.
@@ -673,6 +677,7 @@ impl Stall {
             Self::Draining => "draining",
             Self::Gap => "gap",
             Self::Outage => "outage",
+            Self::OrderChange => "order_change",
         }
     }
 }

@@ -146,7 +146,13 @@ impl Case<'_> {
     /// The verdict for a copy that the next fetch could receive, unless its partition leases nothing or only probes.
     fn available(&self, state: State, cause: &str) -> Verdict {
         let detail = match self.evidence.inspection.stall {
-            Some(stall @ (Stall::Paused | Stall::Gap | Stall::Outage | Stall::DeadLetterRate)) => {
+            Some(
+                stall @ (Stall::Paused
+                | Stall::Gap
+                | Stall::Outage
+                | Stall::DeadLetterRate
+                | Stall::OrderChange),
+            ) => {
                 format!(
                     "{cause}, but its partition reports the stall {}.",
                     stall.name()

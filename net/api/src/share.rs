@@ -32,6 +32,7 @@ pub enum Stall {
     Draining,
     Gap,
     Outage,
+    OrderChange,
 }
 
 /// The body of `messages:ack` and `messages:return`.

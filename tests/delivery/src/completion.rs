@@ -32,16 +32,16 @@ impl History {
         } else {
             COMPLETION
         };
+        let order = self.policy.strictest_order();
         for offset in self.unfinished_offsets() {
-            let sequence = self.policy.sequence(&self.messages[&offset].content.key);
+            let sequence = order.sequence(&self.messages[&offset].content.key);
             let own = self
                 .dead_letters
                 .iter()
                 .filter(|letter| letter.message.offset < offset);
             let mut preceding = own.chain(earlier.iter().flat_map(|history| &history.dead_letters));
-            let is_blocked = preceding.any(|DeadLetter { message, .. }| {
-                self.policy.sequence(&message.content.key) == sequence
-            });
+            let is_blocked = preceding
+                .any(|DeadLetter { message, .. }| order.sequence(&message.content.key) == sequence);
             if sequence.is_none() || self.policy.continues || !is_blocked {
                 return Err(self.unfinished(invariant, offset));
             }
@@ -59,6 +59,7 @@ impl History {
         if self.policy.continues {
             self.check_predecessors()?;
         }
+        self.check_promised_orders(self)?;
         if let Some(offset) = self.unfinished_offsets().next() {
             return Err(self.unfinished(COMPLETION, offset));
         }
@@ -116,7 +117,10 @@ impl History {
     }
 
     fn check_redrives(&self) -> CheckResult {
-        let complete = self.redrives.iter().filter(|redrive| redrive.is_complete);
+        // An order that pauses keys rules out the redrive of a dead letter from before it, which has paused nothing.
+        let may_omit =
+            self.policy.order_changes.is_some() && !self.policy.continues && !self.policy.is_shadow;
+        let complete = (self.redrives.iter()).filter(|redrive| redrive.is_complete && !may_omit);
         let corrected = (self.corrections.iter())
             .filter(|correction| correction.reply == Reply::Applied && !self.policy.is_shadow);
         let selected = complete

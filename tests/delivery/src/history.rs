@@ -23,8 +23,8 @@ impl Span {
     }
 }
 
-/// The messages that must be delivered in offset order.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// The messages that must be delivered in offset order, from the weakest order to the strictest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Order {
     /// None.
     #[default]
@@ -35,11 +35,22 @@ pub enum Order {
     Partition,
 }
 
+/// The changes of the order during a history.
+#[derive(Clone, Copy, Debug)]
+pub struct OrderChanges {
+    /// When the first was requested.
+    pub first_us: u64,
+    /// The strictest order before or after any of them.
+    pub strictest: Order,
+}
+
 /// The settings of the group and the assumptions about the brokers' clocks.
 #[derive(Clone, Debug, Default)]
 pub struct Policy {
-    /// The order that the contract promises.
+    /// The order that the contract promises throughout the history.
     pub order: Order,
+    /// Set if the order has changed. [`Delivery::order`] then tells what each delivery promises.
+    pub order_changes: Option<OrderChanges>,
     /// Whether `corelog.after_last_attempt` is `continue`.
     pub continues: bool,
     /// Whether deliveries carry a version.
@@ -143,6 +154,8 @@ pub struct Delivery {
     pub message: Received,
     /// The slot epoch and the offset.
     pub version: Option<(u64, u64)>,
+    /// The order that the broker is known to have promised when it granted the lease.
+    pub order: Order,
     /// All requests that used the receipt of this delivery.
     pub settlements: Vec<Settlement>,
 }

@@ -18,12 +18,20 @@ impl Policy {
         ms * 100_000 / (100 - self.clock_drift_percent) + ROUNDING_US
     }
 
+    /// The strictest order that the broker may apply during the history.
+    pub fn strictest_order(&self) -> Order {
+        self.order_changes
+            .map_or(self.order, |changes| changes.strictest)
+    }
+}
+
+impl Order {
     /// Identifies the ordered sequence of a message with this key, if it belongs to one.
-    pub fn sequence<'a>(&self, key: &'a Option<String>) -> Option<&'a str> {
-        match self.order {
-            Order::Unordered => None,
-            Order::Key => key.as_deref(),
-            Order::Partition => Some(""),
+    pub fn sequence(self, key: &Option<String>) -> Option<&str> {
+        match self {
+            Self::Unordered => None,
+            Self::Key => key.as_deref(),
+            Self::Partition => Some(""),
         }
     }
 }
@@ -155,9 +163,10 @@ impl History {
     /// When an operator can first have skipped a message.
     pub(super) fn skipped_us(&self, offset: u64) -> Option<u64> {
         let key = &self.messages.get(&offset)?.content.key;
+        let order = self.policy.strictest_order();
         let matching = self.skips.values().filter(|skip| match skip.offset {
             Some(skipped) => skipped == offset,
-            None => self.policy.sequence(&skip.key) == self.policy.sequence(key),
+            None => order.sequence(&skip.key) == order.sequence(key),
         });
         matching.map(|skip| skip.span.start_us).min()
     }

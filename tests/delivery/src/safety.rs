@@ -169,9 +169,10 @@ impl History {
 
     /// Checks two deliveries that must not overlap. One of their two orders must be valid.
     fn check_pair(&self, a: &Delivery, b: &Delivery) -> CheckResult {
-        let sequence = self.policy.sequence(&a.message.content.key);
+        let sequence = self.policy.order.sequence(&a.message.content.key);
         if a.message.offset != b.message.offset
-            && (sequence.is_none() || sequence != self.policy.sequence(&b.message.content.key))
+            && (sequence.is_none()
+                || sequence != self.policy.order.sequence(&b.message.content.key))
         {
             return Ok(());
         }
@@ -268,7 +269,7 @@ impl History {
         // For each sequence, the finish time and the offset of the message that finished last.
         let mut latest: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
         for (&offset, message) in self.messages.range(self.start_offset..) {
-            let Some(sequence) = self.policy.sequence(&message.content.key) else {
+            let Some(sequence) = self.policy.order.sequence(&message.content.key) else {
                 continue;
             };
             let latest = latest.entry(sequence).or_default();
@@ -282,12 +283,62 @@ impl History {
         Ok(())
     }
 
+    /// Checks each delivery against the order that it promises, if the order has changed. `other` is this history, or that of a
+    /// partition that had keys before a cutover. Both must have all dead letters.
+    pub(super) fn check_promised_orders(&self, other: &Self) -> CheckResult {
+        let Some(changes) = self.policy.order_changes else {
+            return Ok(());
+        };
+        if self.policy.is_shadow {
+            return Ok(());
+        }
+        let is_same = std::ptr::eq(self, other);
+        for delivery in &self.deliveries {
+            let end_us = delivery.span.end_us;
+            let (order, end) = if is_same {
+                (delivery.order, delivery.message.offset)
+            } else {
+                (delivery.order.min(Order::Key), u64::MAX)
+            };
+            let Some(sequence) = order.sequence(&delivery.message.content.key) else {
+                continue;
+            };
+            let is_related = |key: &Option<String>| order.sequence(key) == Some(sequence);
+            let earlier = other.messages.range(other.start_offset..);
+            for (&offset, message) in earlier.take_while(|(offset, _)| **offset < end) {
+                if !is_related(&message.content.key) {
+                    continue;
+                }
+                // A message that was dead-lettered under another order does not pause its key.
+                let failed_us = other.dead_lettered_us(offset);
+                let is_passed = other.passed_us(offset) <= end_us
+                    || (changes.first_us <= end_us
+                        && failed_us.is_some_and(|at_us| at_us <= end_us));
+                ensure(is_passed, KEY_ORDER, || {
+                    format!("{delivery:?} overtakes offset {offset}")
+                })?;
+            }
+            let granted_before = |held: &&Delivery| {
+                is_same
+                    && held.span.end_us < delivery.span.start_us
+                    && is_related(&held.message.content.key)
+            };
+            for held in self.deliveries.iter().filter(granted_before) {
+                ensure(self.release_us(held) <= end_us, LEASES, || {
+                    format!("{held:?} is followed by {delivery:?}")
+                })?;
+            }
+        }
+        Ok(())
+    }
+
     /// Checks key order against the group's history of a partition that had keys before a cutover moved them to this
     /// one. Returns whether there was such a key.
     ///
     /// # Errors
     /// The first delivery that overtakes a message of `earlier`.
     pub fn check_follows(&self, earlier: &Self) -> Result<bool, Violation> {
+        self.check_promised_orders(earlier)?;
         let mut has_moved_key = false;
         if self.policy.has_versions {
             return self.check_versions(earlier);

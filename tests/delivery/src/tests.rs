@@ -36,6 +36,7 @@ fn valid() -> History {
         lease_ms: 5_000,
         message: received(offset, attempt),
         version: None,
+        order: Order::Key,
         settlements: vec![settlement(second + 2, action, Reply::Applied)],
     };
     let message = |offset| Message {
@@ -205,4 +206,27 @@ fn key_may_continue_only_after_its_dead_letter() {
         deliver_at(25, true)(history);
         history.dead_letters.clear();
     });
+}
+
+#[test]
+fn delivery_keeps_the_order_that_it_promises_after_a_change() {
+    // Offset 1 is delivered at this second. Offset 0 is dead-lettered at 22 and leased again from 30 to 32.
+    for (changed_at, second, order, invariant) in [
+        (0, 16, Order::Unordered, None),
+        (0, 16, Order::Key, Some(KEY_ORDER)),
+        (0, 25, Order::Key, None),
+        (26, 25, Order::Key, Some(KEY_ORDER)),
+        (0, 31, Order::Key, Some(LEASES)),
+    ] {
+        expect(invariant, |history| {
+            history.policy.order = Order::Unordered;
+            history.policy.order_changes = Some(OrderChanges {
+                first_us: at(changed_at).start_us,
+                strictest: Order::Key,
+            });
+            history.deliveries[3].order = order;
+            history.deliveries[3].span = at(second);
+            history.deliveries[3].settlements[0].span = at(second + 1);
+        });
+    }
 }

@@ -74,7 +74,22 @@ fn retry_samples() -> Vec<Vec<u8>> {
         encode(
             &(
                 0,
-                [(9, 2, 1, ShareTotals::default(), false, 0, 900, 0, 0, false)],
+                [(
+                    9,
+                    2,
+                    1,
+                    ShareTotals::default(),
+                    false,
+                    0,
+                    900,
+                    0,
+                    0,
+                    false,
+                    None::<u8>,
+                    None::<u8>,
+                    1,
+                    false,
+                )],
             ),
             1,
         ),

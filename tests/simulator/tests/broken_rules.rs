@@ -32,6 +32,8 @@ enum Runs {
     Cutovers,
     /// Ordered share groups on a topic that grows and deletes records.
     DeletedSources,
+    /// Share groups on a topic whose contract changes.
+    OrderChanges,
     /// Consumer groups on a topic that grows.
     GrownGroups,
     Deduplication,
@@ -238,6 +240,7 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::VersionedCutover => (delivery::VERSIONS, Cutovers),
         Rule::MajorityTime => (clocks::TRUE_AGE, Replicated),
         Rule::HeldKeyBlocked => (delivery::KEY_ORDER, Cutovers),
+        Rule::UnfinishedRekeyed => (delivery::KEY_ORDER, Runs::OrderChanges),
         Rule::DrainedByKey => (delivery::STARVATION, Cutovers),
         Rule::DeletedSourceDrained => (delivery::KEY_ORDER, Runs::DeletedSources),
     }
@@ -273,6 +276,10 @@ fn is_detected(rule: Rule) -> bool {
                 Feature::DeleteRecords,
             ],
             &[],
+        ),
+        Runs::OrderChanges => combined(
+            &[Feature::ShareGroups, Feature::SettingChanges],
+            &[Feature::Delays],
         ),
         GrownGroups => combined(
             &[Feature::ConsumerGroups, Feature::Growth],

@@ -176,6 +176,8 @@ const AREAS: &[Area] = &[
         situations: &[
             "changed contract",
             "changed contract of a share group",
+            "order change",
+            "delivery in a stricter order",
             "compaction enabled",
             "compaction disabled",
         ],

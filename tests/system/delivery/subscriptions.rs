@@ -123,18 +123,12 @@ fn settings_precede_the_group_and_are_deleted_with_it() {
         404
     );
 
-    let ordered = json!({ "settings": { "corelog.order": "key" } });
-    assert_eq!(
-        fixture.request("PATCH", "/v1/topics/orders", &ordered).1["type"],
-        "invalid_config"
-    );
     assert_deletion_removes_retry_logs(&fixture, "/v1/groups/workers");
     assert_eq!(fixture.get(SETTINGS)["settings"], json!({}));
     assert_eq!(
         fixture.request("DELETE", "/v1/groups/workers", &Null).0,
         404
     );
-    fixture.call("PATCH", "/v1/topics/orders", &ordered);
     assert_eq!(fixture.lease("workers", "orders", 1)[0]["attempt"], 1);
 }
 

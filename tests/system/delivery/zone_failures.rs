@@ -194,7 +194,7 @@ impl Workload {
                 lease_ms: LEASE_MS,
                 message: received(message, "attempt", &message["last_error"]),
                 version: version["epoch"].as_u64().zip(version["offset"].as_u64()),
-                settlements: Vec::new(),
+                ..Delivery::default()
             };
             let mut state = self.state();
             state.is_paused |= state.pauses_at_redelivery && delivery.message.attempt > 1;

@@ -422,12 +422,13 @@ impl Hosted for RetryLog {
     fn create(replica: &Replica, settings: &ShareSettings, env: &Environment) -> Option<Self> {
         let id = replica.partition();
         let subscription = env.image.subscription(id.topic)?;
+        let contract = env.image.topic(subscription.source)?.settings.contract();
         Some(Self {
             id,
             drive: replica.store.drive,
             tenant: env.image.share_of_topic(id.topic).tenant,
             settings: settings.clone(),
-            partition: SharePartition::new(id, subscription, settings, env.now.monotonic),
+            partition: SharePartition::new(id, subscription, contract, settings, env.now.monotonic),
             policy: None,
             needs_poll: false,
             effects: Vec::new(),

@@ -184,7 +184,7 @@ pub(super) fn skip(
         state.progress.totals.record_skip(gap.end);
         return Ok(Offset(gap.first));
     }
-    let hash = key_hash(key, cx);
+    let hash = key_hash(key, state, cx);
     // A gap or a delayed message that is named by its offset need not be the next of its key.
     if let Some(Offset(offset)) = expected
         && let Some(parked) = state.parked.get(offset)
@@ -250,7 +250,7 @@ pub(super) fn cancel(
     }
     let is_in_lane = state
         .lanes
-        .chunks_of(key_hash(key, cx))
+        .chunks_of(key_hash(key, state, cx))
         .any(|(first, chunk)| (first..=chunk.last).contains(&offset));
     if (offset < state.progress.frontier && !is_in_lane) || state.finished.contains(&offset) {
         return Err(Rejection::NotPaused);
@@ -338,7 +338,7 @@ fn may_add(
     if state.parked.get(offset).is_some() || state.window.find(offset).is_some() {
         return false;
     }
-    let hash = key_hash(key, cx);
+    let hash = key_hash(key, state, cx);
     match cx.subscription.kind {
         // A reset delivers the message again.
         SubscriptionKind::Share if offset >= state.progress.frontier => false,
@@ -410,7 +410,7 @@ pub(super) fn redrive_corrected(
 }
 
 fn park_redriven(message: Message, state: &mut State, cx: &ShareContext) {
-    let key = key_hash(message.key.as_deref(), cx);
+    let key = key_hash(message.key.as_deref(), state, cx);
     state.progress.totals.redriven += 1;
     state.write(Entry::Parked(key, Reason::Redriven, cx.now.wall.0, message));
 }

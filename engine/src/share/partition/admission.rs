@@ -5,23 +5,23 @@ use corelog_batch::RecordRef;
 use super::Budget;
 use super::delays::{self, Delayed};
 use super::draining::Draining;
-use super::entry::{Entry, KeyHash, Phase, Run};
+use super::entry::{Entry, KeyHash, Order, Phase, Run};
 use super::retention::expire_unread;
 use super::source_batch::SourceBatch;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
-use crate::share::{Contract, ShareContext, secret_hash};
+use crate::share::{ShareContext, secret_hash};
 
-pub(super) fn key_hash(key: Option<&[u8]>, cx: &ShareContext) -> KeyHash {
-    order_of(|| key.map(|key| keyed_hash(key, cx)), cx)
+pub(super) fn key_hash(key: Option<&[u8]>, state: &State, cx: &ShareContext) -> KeyHash {
+    order_of(|| key.map(|key| keyed_hash(key, cx)), state)
 }
 
 /// Like [`key_hash`], given the [`keyed_hash`] of the key.
-pub(super) fn order_of(hash: impl FnOnce() -> Option<u64>, cx: &ShareContext) -> KeyHash {
-    match cx.policy.contract {
-        Contract::PausePartition => KeyHash::PARTITION,
-        Contract::PauseKey => hash().map_or(KeyHash::UNORDERED, |hash| KeyHash(hash.max(2))),
-        _ => KeyHash::UNORDERED,
+pub(super) fn order_of(hash: impl FnOnce() -> Option<u64>, state: &State) -> KeyHash {
+    match state.progress.order {
+        Order::Partition => KeyHash::PARTITION,
+        Order::Key => hash().map_or(KeyHash::UNORDERED, |hash| KeyHash(hash.max(2))),
+        Order::Unordered => KeyHash::UNORDERED,
     }
 }
 
@@ -111,7 +111,8 @@ impl Step<'_> {
 
     /// Returns the new frontier.
     fn admit_batch(&mut self, batch: &SourceBatch, first: u64, cx: &ShareContext) -> u64 {
-        let is_uniform = !cx.policy.contract.is_ordered() && !batch.has_delays && !batch.has_gaps();
+        let is_unordered = self.state.progress.order == Order::Unordered;
+        let is_uniform = is_unordered && !batch.has_delays && !batch.has_gaps();
         for (offset, record) in batch.records(first) {
             let capacity = self.capacity(cx);
             if capacity == 0 {
@@ -120,7 +121,7 @@ impl Step<'_> {
             if batch.has_delays && self.state.take_canceled(offset) {
                 continue;
             }
-            let mut run = pending_run(key_hash(record.key, cx), &record, batch);
+            let mut run = pending_run(key_hash(record.key, self.state, cx), &record, batch);
             if is_uniform {
                 run.count = capacity.min(batch.end() - offset) as u32;
                 run.message_bytes = batch.record_bytes() as u32;

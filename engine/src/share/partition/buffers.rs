@@ -46,7 +46,7 @@ pub(super) struct Needs {
     pub frontier: Option<u64>,
     /// Whether there is room for the next read from the frontier.
     pub has_room: bool,
-    /// A pending message that is about to be moved to its lane.
+    /// A message that is about to be moved to its lane, or to be rekeyed.
     pub spilled: Option<u64>,
     /// A leased message that is about to be copied.
     pub leased: Option<u64>,

@@ -209,7 +209,7 @@ impl Draining {
                 .as_ref()
                 .is_some_and(|found| found.is_complete)
         {
-            asked.append(&mut upcoming_keys(state.progress.frontier, source, cx));
+            asked.append(&mut upcoming_keys(state, source, cx));
         }
         let findings = Findings {
             asked,
@@ -437,8 +437,9 @@ fn find_sources(partition: PartitionIndex, cx: &ShareContext) -> Option<Vec<Sour
     Some(sources.collect())
 }
 
-/// The keys of the next cached messages from `offset`.
-fn upcoming_keys(mut offset: u64, source: &SourceCache, cx: &ShareContext) -> BTreeSet<KeyHash> {
+/// The keys of the next cached messages from the frontier.
+fn upcoming_keys(state: &State, source: &SourceCache, cx: &ShareContext) -> BTreeSet<KeyHash> {
+    let mut offset = state.progress.frontier;
     let mut keys = Vec::new();
     while keys.len() < cx.settings.handover_keys_max {
         offset = match source.lookup(offset) {
@@ -446,7 +447,7 @@ fn upcoming_keys(mut offset: u64, source: &SourceCache, cx: &ShareContext) -> BT
                 let records = batch
                     .records(offset)
                     .take(cx.settings.handover_keys_max - keys.len());
-                keys.extend(records.map(|(_, record)| key_hash(record.key, cx)));
+                keys.extend(records.map(|(_, record)| key_hash(record.key, state, cx)));
                 batch.end()
             }
             Lookup::Gap(end) | Lookup::Deleted(end) => end,
@@ -508,6 +509,10 @@ pub(super) fn find_unfinished(
     let below = query.below.0;
     if state.progress.frontier < below || state.progress.gap.is_some() || !is_known(query.added, cx)
     {
+        return None;
+    }
+    // The topic got its order shortly before it grew, and the rows do not have their keys yet.
+    if !state.is_indexed_by_key() {
         return None;
     }
     let in_window = successors(window.next(0), |(first, _)| window.next(first + 1))

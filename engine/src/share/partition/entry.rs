@@ -14,7 +14,9 @@ use minicbor::{Decode, Encode};
 use crate::encoding;
 use crate::limits::BATCH_BYTES_MAX;
 use crate::share::message::Message;
-use crate::share::{ErrorClass, Failure, LeaseId, PausedKey, SessionId, ShareTotals, WorkerId};
+use crate::share::{
+    Contract, ErrorClass, Failure, LeaseId, PausedKey, SessionId, ShareTotals, WorkerId,
+};
 use crate::share::{OutboxEntry, OutboxState};
 use crate::share::{RedriveEntry, RedrivesState};
 use crate::time::Monotonic;
@@ -40,6 +42,29 @@ impl KeyHash {
 
     pub fn is_ordered(self) -> bool {
         self != Self::UNORDERED
+    }
+}
+
+/// The messages that share a [`KeyHash`], from the weakest order to the strictest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+#[cbor(index_only)]
+pub(super) enum Order {
+    #[default]
+    #[n(0)]
+    Unordered,
+    #[n(1)]
+    Key,
+    #[n(2)]
+    Partition,
+}
+
+impl From<Contract> for Order {
+    fn from(contract: Contract) -> Self {
+        match contract {
+            Contract::DeadLetter | Contract::ConvergeByVersion => Self::Unordered,
+            Contract::PauseKey => Self::Key,
+            Contract::PausePartition => Self::Partition,
+        }
     }
 }
 
@@ -153,6 +178,12 @@ pub(super) struct Progress {
     /// When a dead letter was last published, in milliseconds since the Unix epoch.
     #[n(11)]
     pub dead_letter_at_ms: Option<u64>,
+    /// The order of the rows, which follows that of the topic ([`super::order_change`]).
+    #[n(12)]
+    pub order: Order,
+    /// Whether some rows may still have the keys of the previous order.
+    #[n(13)]
+    pub is_rekeying: bool,
 }
 
 /// Lost messages of an ordered partition, whose keys are unknown.

@@ -17,8 +17,8 @@ use super::source_cache::Lookup;
 use super::state::State;
 use crate::ids::Offset;
 use crate::share::{
-    Blocker, Contract, FailedAttempt, FindCopies, FoundCopies, INSPECTED_MAX, InspectedMessage,
-    Inspection, Message, ShareContext, SourcePosition, Stage, SubscriptionKind,
+    Blocker, FailedAttempt, FindCopies, FoundCopies, INSPECTED_MAX, InspectedMessage, Inspection,
+    Message, ShareContext, SourcePosition, Stage, SubscriptionKind,
 };
 
 /// [`find_copies`] examines at most this many parked messages.
@@ -57,7 +57,7 @@ impl SharePartition {
         let is_share_group = cx.subscription.kind == SubscriptionKind::Share;
         let inspect = |message: &InspectedMessage| {
             let offset = message.offset.0;
-            let key = order_of(|| message.key, cx);
+            let key = order_of(|| message.key, state);
             let lane = state.lanes.get(key);
             let is_in_lane = lane.is_some_and(|lane| (lane.first..=lane.last).contains(&offset))
                 && offset >= state.progress.purged_below;
@@ -193,10 +193,10 @@ fn last_failure(offset: u64, state: &State) -> Option<FailedAttempt> {
     })
 }
 
-pub(super) fn find_copies(query: FindCopies, state: &State, cx: &ShareContext) -> FoundCopies {
+pub(super) fn find_copies(query: FindCopies, state: &State) -> FoundCopies {
     let parked = &state.parked;
-    let is_indexed = query.key.is_some() && cx.policy.contract == Contract::PauseKey;
-    let key = is_indexed.then(|| order_of(|| query.key, cx));
+    let is_indexed = query.key.is_some() && state.is_indexed_by_key();
+    let key = is_indexed.then(|| order_of(|| query.key, state));
     let first = match key {
         Some(key) => parked.first_of(key),
         None => parked.next(0).map(|(offset, _)| offset),

@@ -4,6 +4,7 @@
 //! through `admission`. `selection` leases it, and `settlement` ends the lease. `failures` copies a failed
 //! message into the retry log, as a `parked` message or a dead letter. A message that waits long for its key
 //! moves to one of the `lanes`. The tables contain no message content: `buffers` reads it on demand.
+//! `order_change` gives the rows new keys when the topic's order changes.
 
 mod compact_map;
 mod turns;
@@ -39,6 +40,7 @@ mod reservation_round;
 mod isolation;
 mod settlement;
 mod failures;
+mod order_change;
 mod admin;
 mod draining;
 mod inspect;
@@ -58,6 +60,7 @@ use self::entry::{CopyRef, Entry, KeyHash};
 use self::isolation::{Isolation, Standing};
 use self::losses::Losses;
 use self::opening::Opening;
+use self::order_change::{OrderStage, Rekeying, stops_frontier};
 use self::outage::{Outage, Pace};
 use self::reads::Reader;
 use self::reservation_round::Tokens;
@@ -125,6 +128,7 @@ pub struct SharePartition {
     spill: Spill,
     opening: Opening,
     rewrite: Rewrite,
+    rekeying: Rekeying,
     watch: SourceWatch,
     /// The latest messages that failed and could be neither retried nor dead-lettered.
     losses: Losses,
@@ -163,10 +167,11 @@ impl core::fmt::Debug for SharePartition {
 }
 
 impl SharePartition {
-    /// Creates the state of an empty retry log.
+    /// Creates the state of an empty retry log, whose source has `contract`.
     pub fn new(
         log: PartitionId,
         subscription: &Subscription,
+        contract: Contract,
         settings: &ShareSettings,
         now: Monotonic,
     ) -> Self {
@@ -178,11 +183,12 @@ impl SharePartition {
         Self {
             log,
             source,
-            state: State::new(start.map_or(0, |start| start.0), settings),
+            state: State::new(start.map_or(0, |start| start.0), contract.into(), settings),
             buffers: Buffers::new(source, log),
             spill: Spill::default(),
             opening: Opening::default(),
             rewrite: Rewrite::default(),
+            rekeying: Rekeying::default(),
             watch: SourceWatch::new(source, now),
             losses: Losses::default(),
             may_copy: true,
@@ -294,6 +300,12 @@ impl SharePartition {
         cx: &mut ShareContext,
     ) -> Availability {
         self.demand_until = cx.now.monotonic.plus_ms(cx.settings.idle_ms);
+        // A poll follows this call, and continues the change of the order.
+        if OrderStage::of(&self.state, cx).withholds_leases()
+            && self.state.window.counts().leased == 0
+        {
+            return Availability::Reading;
+        }
         if self.is_suspended(cx) {
             return Availability::Empty;
         }
@@ -371,11 +383,13 @@ impl SharePartition {
         }
         recipient.worker = known_worker(recipient.worker);
         let offer = self.offer(recipient.worker, cx).ok()?;
+        // A worker settles a run in the order of the topic, which may not be that of this partition yet.
+        let allows_runs = OrderStage::of(&self.state, cx) == OrderStage::Current;
         let limits = Limits {
             messages_max: request.messages_max,
             messages_extra: request.messages_extra,
             bytes_max: request.bytes_max,
-            run_max: request.run_max,
+            run_max: if allows_runs { request.run_max } else { 1 },
         };
         let selection = Selection::new(limits, offer, &self.state, &self.buffers, cx)?;
         let progress = &mut self.state.progress;
@@ -525,6 +539,8 @@ impl SharePartition {
             ShareAction::IsDrained(offset, added) => {
                 let is_finished = admin::status(state).start_offset >= offset
                     && state.progress.gap.is_none()
+                    // Until its rows have the new order, this partition may redrive a moved key.
+                    && !OrderStage::of(state, cx).withholds_leases()
                     && draining::is_known(added, cx);
                 // After several cutovers, this partition may itself still wait for earlier sources of the same keys.
                 self.draining.poll(state, &self.buffers.source, cx);
@@ -554,7 +570,7 @@ impl SharePartition {
             }
             ShareAction::Inspect(messages) => ShareResponse::Inspect(self.inspect(&messages, cx)),
             ShareAction::FindCopies(query) => {
-                ShareResponse::FindCopies(inspect::find_copies(query, state, cx))
+                ShareResponse::FindCopies(inspect::find_copies(query, state))
             }
             ShareAction::FindRedriven(sequences) => {
                 ShareResponse::FindRedriven(self.redrives.find_redriven(sequences))
@@ -612,7 +628,12 @@ impl SharePartition {
         let Buffers { source, copies, .. } = &mut self.buffers;
         settlement::expire_leases(state, expiring, cx);
         self.isolation.poll(state, cx);
-        if !cx.is_congested {
+        let losses = &mut self.losses;
+        self.rekeying
+            .advance(state, source, copies, losses, parking, cx);
+        // Invariant 2 of `order_change`.
+        let has_final_keys = !state.progress.is_rekeying;
+        if !cx.is_congested && has_final_keys {
             let undecided = self.isolation.undecided();
             failures::park_failed(state, source, copies, undecided, parking, cx);
             let opened_at = self.opening.opened_at;
@@ -623,18 +644,22 @@ impl SharePartition {
         }
         purge::advance(state, expiring, cx);
         // The topic's setting has changed.
-        if !cx.policy.waits_at_gap {
+        if !cx.policy.waits_at_gap || !cx.policy.contract.is_ordered() {
             state.progress.gap = None;
         }
         state.outage.poll(state.has_failures(), self.log, cx);
-        oversized::restore_next(state, source, copies, cx);
+        if has_final_keys {
+            oversized::restore_next(state, source, copies, cx);
+        }
         self.may_copy = !cx.is_congested && !state.exceeds_quota(cx) && !state.awaits_quota;
         self.watch.poll(state, source, parking, cx);
-        let losses = &mut self.losses;
-        let has_expired = retention::expire(state, source, losses, expiring, cx);
+        let has_expired = has_final_keys && retention::expire(state, source, losses, expiring, cx);
         admin::redrive(&mut self.redrives, &self.draining, state, redriving, cx);
         let is_filling = self.fill_window(cx);
-        let has_more_work = self.sweep(cx) || is_filling || has_expired;
+        let has_swept = self.sweep(cx);
+        // The opening of the last chunk ends the deferral of a new order.
+        let has_more_work =
+            has_swept || is_filling || has_expired || order_change::is_due(&self.state, cx);
         if self.reads_source(cx) {
             self.draining
                 .poll(&mut self.state, &self.buffers.source, cx);
@@ -801,6 +826,7 @@ impl SharePartition {
         cx.policy.is_paused
             || self.state.progress.gap.is_some()
             || self.exceeds_dead_letter_rate(cx)
+            || OrderStage::of(&self.state, cx).withholds_leases()
     }
 
     fn exceeds_dead_letter_rate(&self, cx: &ShareContext) -> bool {
@@ -817,6 +843,7 @@ impl SharePartition {
     fn reads_source(&self, cx: &ShareContext) -> bool {
         cx.subscription.kind == SubscriptionKind::Share
             && (self.has_demand(cx) || self.looks_ahead(cx))
+            && !stops_frontier(&self.state, cx)
     }
 
     /// Whether new messages are read although no worker fetches. That tells whether a worker would have anything to do, and
@@ -894,8 +921,11 @@ impl SharePartition {
 
     /// Moves waiting messages to their lanes, if that is due. Returns whether it did any work.
     fn sweep(&mut self, cx: &mut ShareContext) -> bool {
+        if self.state.progress.is_rekeying {
+            return false;
+        }
         let ready = self.state.window.counts().ready;
-        let may_find_keys = cx.policy.contract == Contract::PauseKey
+        let may_find_keys = self.state.is_indexed_by_key()
             && self.has_demand(cx)
             && self.state.outage.pace(cx.now.monotonic) == Pace::Normal;
         self.spill.demand = if !may_find_keys {
@@ -921,12 +951,13 @@ impl SharePartition {
             has_demand: self.has_demand(cx),
             frontier: self.reads_source(cx).then_some(frontier),
             has_room: self.spill.allows_read(next_read, state, source, cx),
-            spilled: self.spill.position(state, cx),
+            spilled: (self.rekeying.position(state)).or_else(|| self.spill.position(state, cx)),
             leased: self.watch.position(),
             copies: self.outbox_batch.clone(),
             chunks: self.opening.loading().collect(),
         };
         self.rewrite.add_needs(&mut needs.copies, &mut needs.chunks);
+        self.rekeying.add_needs(&mut needs.copies, state, cx);
         self.buffers.update(&needs, state, cx);
     }
 
@@ -988,6 +1019,8 @@ impl SharePartition {
             Some(Stall::DeadLetterTopic)
         } else if self.buffers.readers().any(Reader::is_failing) {
             Some(Stall::Unreadable)
+        } else if OrderStage::of(state, cx).withholds_leases() || stops_frontier(state, cx) {
+            Some(Stall::OrderChange)
         } else if admin::failed_head(state, KeyHash::PARTITION).is_some() {
             Some(Stall::FailedMessage)
         } else {

@@ -43,8 +43,9 @@ pub(super) fn restore_next(
         } else {
             copies.take(parked.copy);
             state.count_expired(1);
-            if parked.key.is_ordered() && offset < source.log_start {
-                pause_key(parked.key, offset, parked.timestamp_ms, state, cx);
+            if offset < source.log_start {
+                let offsets = offset..offset + 1;
+                pause_key(parked.key, offsets, parked.timestamp_ms, state, cx);
             }
             if state
                 .parked

@@ -93,6 +93,7 @@ pub(super) struct Parked {
     /// The number of messages and the size of their copies, by reason.
     counts: [u64; REASONS.len()],
     copy_bytes: [u64; REASONS.len()],
+    tombstone_count: u64,
 }
 
 impl Parked {
@@ -146,6 +147,10 @@ impl Parked {
 
     pub fn is_tombstone(&self, offset: u64) -> bool {
         self.get(offset).is_some_and(|parked| parked.is_tombstone())
+    }
+
+    pub fn has_tombstones(&self) -> bool {
+        self.tombstone_count > 0
     }
 
     /// The copies of tombstones at these offsets.
@@ -252,6 +257,7 @@ impl Parked {
             self.keys.insert((message.key, offset), ());
         }
         self.counts[message.reason as usize] += 1;
+        self.tombstone_count += u64::from(packed.unpack().is_tombstone());
         self.copy_bytes[message.reason as usize] += packed.unpack().copy.bytes as u64;
     }
 
@@ -295,6 +301,7 @@ impl Parked {
         if let Some(message) = self.messages.remove(offset).map(Packed::unpack) {
             self.keys.remove((message.key, offset));
             self.counts[message.reason as usize] -= 1;
+            self.tombstone_count -= u64::from(message.is_tombstone());
             self.copy_bytes[message.reason as usize] -= message.copy.bytes as u64;
         }
     }
@@ -311,10 +318,12 @@ impl Parked {
         let mut counts = [0; REASONS.len()];
         let mut copy_bytes = 0;
         let mut ordered = 0;
+        let mut tombstones = 0;
         for (offset, packed) in self.messages.iter_from(0) {
             let message = packed.unpack();
             counts[message.reason as usize] += 1;
             copy_bytes += message.copy.bytes as u64;
+            tombstones += u64::from(message.is_tombstone());
             if message.key.is_ordered() {
                 invariant!(
                     1,
@@ -325,6 +334,7 @@ impl Parked {
             }
         }
         invariant_eq!(1, self.counts, counts);
+        invariant_eq!(1, self.tombstone_count, tombstones);
         invariant_eq!(1, self.copy_bytes(), copy_bytes);
         invariant_eq!(1, self.keys.len(), ordered);
         for queue in [&self.timers, &self.redriven] {

@@ -40,23 +40,14 @@ pub(super) fn expire(
             .flatten()
             .find_map(|(first, run)| Some((first, lost_prefix(first, run, source)?, run)));
         if let Some((first, count, run)) = lost {
-            let offsets = first..first + u64::from(count);
-            let key = run.key;
-            let timestamp_ms = run.timestamp_ms;
-            let is_reported =
-                matches!(run.phase, Phase::Failed(_)) && holds(Rule::LostNackReported);
-            if is_reported {
-                losses.add(offsets.clone());
-            }
-            if is_reported || first < source.log_start {
-                state.expire(offsets);
-            } else {
-                state.count_missing(count.into(), cx);
-            }
-            if first < source.log_start && key.is_ordered() {
-                pause_key(key, first, timestamp_ms, state, cx);
-            }
-            state.write(Entry::RunRemoved(first, count));
+            give_up(
+                first..first + u64::from(count),
+                run.key,
+                state,
+                source,
+                losses,
+                cx,
+            );
         } else if cx.subscription.kind == SubscriptionKind::Share
             && let Lookup::Deleted(end) = source.lookup(state.progress.frontier)
         {
@@ -69,6 +60,36 @@ pub(super) fn expire(
         is_changed = true;
     }
     is_changed
+}
+
+/// Removes the start of a run from the window, because the source no longer has these offsets. They count as messages of `key`.
+pub(super) fn give_up(
+    offsets: Range<u64>,
+    key: KeyHash,
+    state: &mut State,
+    source: &SourceCache,
+    losses: &mut Losses,
+    cx: &ShareContext,
+) {
+    let first = offsets.start;
+    let count = offsets.end - first;
+    let Some((_, run)) = state.window.find(first) else {
+        return;
+    };
+    let timestamp_ms = run.timestamp_ms;
+    let is_reported = matches!(run.phase, Phase::Failed(_)) && holds(Rule::LostNackReported);
+    if is_reported {
+        losses.add(offsets.clone());
+    }
+    if is_reported || first < source.log_start {
+        state.expire(offsets.clone());
+    } else {
+        state.count_missing(count, cx);
+    }
+    if first < source.log_start {
+        pause_key(key, offsets, timestamp_ms, state, cx);
+    }
+    state.write(Entry::RunRemoved(first, count as u32));
 }
 
 /// Moves the frontier to `end`, because the source has deleted the offsets before it.
@@ -89,7 +110,8 @@ fn is_gap(offset: u64, state: &State, cx: &ShareContext) -> bool {
         && holds(Rule::GapPauses)
 }
 
-fn pause_partition(offsets: Range<u64>, state: &mut State, cx: &ShareContext) {
+/// Records that the messages at `offsets` are lost, and that their keys are unknown.
+pub(super) fn pause_partition(offsets: Range<u64>, state: &mut State, cx: &ShareContext) {
     if !cx.policy.waits_at_gap || !is_gap(offsets.end - 1, state, cx) {
         return;
     }
@@ -103,20 +125,28 @@ fn pause_partition(offsets: Range<u64>, state: &mut State, cx: &ShareContext) {
     gap.count = gap.count.saturating_add(offsets.end - offsets.start);
 }
 
-/// Records that the message of `key` at `offset` is lost.
+/// Records that the messages of `key` at `offsets` are lost. There are several only if they are unordered.
 pub(super) fn pause_key(
     key: KeyHash,
-    offset: u64,
+    offsets: Range<u64>,
     timestamp_ms: u64,
     state: &mut State,
     cx: &ShareContext,
 ) {
-    if !is_gap(offset, state, cx) {
+    let offset = offsets.start;
+    if !is_gap(offsets.end - 1, state, cx) {
+        return;
+    }
+    if !key.is_ordered() {
+        // The messages are lost before a change of the order has reached their row.
+        if state.has_weaker_order(cx) {
+            pause_partition(offsets, state, cx);
+        }
         return;
     }
     let first = state.parked.first_of(key).filter(|first| *first <= offset);
     let Some(blocker) = first.and_then(|first| state.parked.failure(first)) else {
-        return pause_partition(offset..offset + 1, state, cx);
+        return pause_partition(offsets, state, cx);
     };
     let last_lost = Some(Offset(offset));
     let previous = state.parked.last_before(key, offset);

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use super::dead_letters::DeadLetters;
-use super::entry::{Chunk, CopyRef, Entry, KeyHash, ParkedMessage, Progress, Reason};
+use super::entry::{Chunk, CopyRef, Entry, KeyHash, Order, ParkedMessage, Progress, Reason};
 use super::held_keys::HeldKeys;
 use super::journal::Journal;
 use super::lanes::Lanes;
@@ -84,9 +84,10 @@ pub(super) struct State {
 }
 
 impl State {
-    pub fn new(frontier: u64, settings: &ShareSettings) -> Self {
+    pub fn new(frontier: u64, order: Order, settings: &ShareSettings) -> Self {
         let progress = Progress {
             frontier,
+            order,
             ..Progress::default()
         };
         Self {
@@ -175,6 +176,22 @@ impl State {
         offset >= self.logged_progress.frontier && self.parked.is_tombstone(offset)
     }
 
+    /// Whether the next parked message is a tombstone that a reset has kept, which is released only if the frontier advances.
+    pub fn needs_frontier(&self) -> bool {
+        let next = self.parked.next(0);
+        next.is_some_and(|(first, _)| self.awaits_frontier(first))
+    }
+
+    /// Whether the topic has a stricter order than the rows.
+    pub fn has_weaker_order(&self, cx: &ShareContext) -> bool {
+        self.progress.order < Order::from(cx.policy.contract)
+    }
+
+    /// Whether the rows can be looked up by the hash of a message key.
+    pub fn is_indexed_by_key(&self) -> bool {
+        self.progress.order == Order::Key && !self.progress.is_rekeying
+    }
+
     /// Whether a message has failed and is to be retried, or may be about to fail.
     pub fn has_failures(&self) -> bool {
         let counts = self.window.counts();
@@ -192,13 +209,7 @@ impl State {
         let parked = self.parked.len() - self.parked.count(Reason::Waiting) as usize + waiting_keys;
         let has_full_tables = self.message_memory_bytes() > cx.memory_bytes_max
             || (parked >= cx.settings.parked_max && holds(Rule::ParkedLimit));
-        // The tombstones that a reset has kept are released only if the frontier advances.
-        let awaits_frontier = || {
-            self.parked
-                .next(0)
-                .is_some_and(|(first, _)| self.awaits_frontier(first))
-        };
-        (has_full_tables && !awaits_frontier())
+        (has_full_tables && !self.needs_frontier())
             || self.dead_letters.len() >= cx.settings.dead_letters_pending_max
             || self.exceeds_quota(cx)
     }

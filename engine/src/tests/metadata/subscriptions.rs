@@ -233,7 +233,6 @@ fn records_that_lose_a_race_change_nothing() {
     let mut stale = vec![shop.plan_subscription("late", orders)];
     shop.change(orders, "", Some(4)).unwrap();
     stale.push(shop.plan_subscription("workers", orders));
-    stale.push(shop.plan_change(orders, "corelog.order=key", None));
     stale.push(delete_topic(&shop.image, orders, None));
     shop.subscribe("workers", orders).unwrap();
     stale.push(delete_topic(&shop.image, orders, None));
@@ -249,7 +248,7 @@ fn records_that_lose_a_race_change_nothing() {
 }
 
 #[test]
-fn order_changes_only_without_subscriptions() {
+fn order_of_subscriptions_changes_only_before_a_cutover() {
     let (mut shop, orders) = Shop::new();
     let invalid = Err(Rejection::InvalidConfig);
     shop.change(orders, "corelog.order=key", None).unwrap();
@@ -270,11 +269,15 @@ fn order_changes_only_without_subscriptions() {
     shop.change(orders, continues, None).unwrap();
     let policy = shop.image.retry_policy(retries).unwrap();
     assert!(!policy.pauses_after_last_attempt && !policy.waits_at_gap);
-    assert_eq!(shop.change(orders, "corelog.order=key", None), invalid);
+    shop.change(orders, "corelog.order", None).unwrap();
+    shop.change(orders, "corelog.order=key", Some(6)).unwrap();
+    assert_eq!(shop.change(orders, "corelog.order", None), invalid);
     shop.commit(Ok(unsubscribe(&shop.image, "workers", orders)))
         .unwrap();
     shop.change(orders, "corelog.order", None).unwrap();
+    let racing = shop.plan_change(orders, "corelog.order=key", None);
     shop.subscribe("workers", orders).unwrap();
+    shop.image.apply(&racing.unwrap()[0]).unwrap_err();
     assert_eq!(shop.change(orders, "corelog.order=key", None), invalid);
     shop.change(orders, "corelog.order=version", None).unwrap();
 }

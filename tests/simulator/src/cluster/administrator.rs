@@ -130,8 +130,7 @@ impl World {
         is_changed
     }
 
-    /// Requests another contract for the source topic. The controller must reject one that changes the order in which
-    /// an existing share group delivers, or the checks of that group fail.
+    /// Requests another contract for the source topic.
     fn change_contract(&mut self) {
         let Some(topic) = self.topic_named(SOURCE_TOPIC) else {
             return;
@@ -147,17 +146,14 @@ impl World {
         if has_workers && !has_groups {
             return;
         }
-        let mut contracts = Feature::CONTRACTS.to_vec();
-        if has_groups {
-            contracts.extend([Feature::DeadLetter, Feature::ConvergeByVersion]);
-        }
         let old = self.current_contract();
-        let new = self.rng.pick(&contracts);
+        let new = self.rng.pick(&Feature::CONTRACTS);
         let partition = self.source_partitions()[0];
         if old != new && self.change_setting(partition, "corelog.order", new.order()) {
             self.trace.cover("changed contract");
             self.trace
                 .cover_if(has_groups, "changed contract of a share group");
+            self.record_contract_change(old, new);
         }
     }
 

@@ -97,6 +97,23 @@ impl Topic {
 }
 
 #[test]
+fn added_partition_waits_for_a_source_that_is_not_ordered_yet() {
+    let mut source = World::new(Contract::DeadLetter);
+    source.publish("a");
+    let [leased] = source.expect([0]);
+    source.set_contract(Contract::PauseKey);
+    let mut topic = Topic::new(source);
+    topic.grow();
+    topic.partitions[1].publish("ab");
+    assert!(topic.drain(1).is_empty());
+
+    topic.partitions[0].settle([&leased], release());
+    topic.partitions[0].run();
+    assert_eq!(topic.drain(1), [1]);
+    assert_eq!(topic.held(1), [[0, 0, 0]]);
+}
+
+#[test]
 fn unfinished_keys_of_a_source_hold_back_only_themselves() {
     for handover_keys_max in [1, 2, 1_024] {
         let mut source = World::new(Contract::PauseKey);

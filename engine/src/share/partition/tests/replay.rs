@@ -8,6 +8,7 @@ use corelog_batch::{BatchBuilder, BatchOptions, Codec};
 
 use super::*;
 use crate::encoding::encode;
+use crate::share::partition::entry::Order;
 use crate::tests::rng::Rng;
 
 /// The durable state and the ready queues.
@@ -50,7 +51,9 @@ struct Workload {
     world: World,
     rng: Rng,
     has_retention: bool,
-    /// The ordering key and the delivery time of each message.
+    /// Whether the contract changes. An unordered group could redrive a skipped message, so redrives end with the first skip.
+    changes_contract: bool,
+    /// The key and the delivery time of each message.
     published: Vec<(Option<String>, u64)>,
     /// The offsets that are neither acknowledged nor skipped.
     unfinished: BTreeSet<u64>,
@@ -93,6 +96,7 @@ impl Workload {
         Self {
             world,
             has_retention: rng.one_in(3),
+            changes_contract: false,
             rng,
             published: Vec::new(),
             unfinished: BTreeSet::new(),
@@ -122,7 +126,9 @@ impl Workload {
             }
             50..58 => world.advance_clock(rng.skewed(3_000)),
             58 => world.fail_over(),
-            59 => world.start_redrive(),
+            59 if !self.changes_contract || world.status().totals.skipped == 0 => {
+                world.start_redrive()
+            }
             60 => self.skip(),
             61 if self.has_retention => {
                 world.source.start += rng
@@ -135,6 +141,7 @@ impl Workload {
             }
             62 => world.is_congested = rng.one_in(4),
             63 => world.run(),
+            65 if self.changes_contract => world.set_contract(rng.pick(&CONTRACTS)),
             _ if !world.calls.is_empty() => {
                 let (token, target, request) = world
                     .calls
@@ -163,11 +170,7 @@ impl Workload {
             )
         }));
         for (key, delay_ms) in &records {
-            let key = match world.policy.contract {
-                Contract::PausePartition => Some(String::new()),
-                Contract::PauseKey if key != "." => Some(key.clone()),
-                _ => None,
-            };
+            let key = (key != ".").then(|| key.clone());
             self.unfinished.insert(self.published.len() as u64);
             self.published.push((key, world.now.wall.0 + delay_ms));
         }
@@ -175,23 +178,46 @@ impl Workload {
         world.publish_delayed(records);
     }
 
+    /// Identifies the ordered sequence of the message at `offset`, if it belongs to one.
+    fn sequence(&self, offset: u64) -> Option<String> {
+        let state = &self.world.partition.as_ref().unwrap().state;
+        match self.world.policy.contract {
+            Contract::PausePartition if state.progress.order != Order::Key => Some(String::new()),
+            // A partition that defers the change still has key order.
+            Contract::PauseKey | Contract::PausePartition => {
+                self.published[offset as usize].0.clone()
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the unfinished message at `offset` holds back its successors. A dead letter of an unordered partition does not.
+    fn blocks(&self, offset: u64) -> bool {
+        let state = &self.world.partition.as_ref().unwrap().state;
+        !self.changes_contract
+            || state.window.find(offset).is_some()
+            || state.parked.get(offset).is_some()
+    }
+
     fn lease(&mut self) {
         for delivery in self.world.lease(self.rng.between(1, 6) as u32) {
             let offset = delivery.offset();
-            let (key, due_ms) = &self.published[offset as usize];
+            let due_ms = self.published[offset as usize].1;
             assert!(self.unfinished.contains(&offset), "{offset} was finished");
-            assert!(*due_ms <= self.world.now.wall.0, "{offset} is early");
-            if let Some(name) = key {
+            assert!(due_ms <= self.world.now.wall.0, "{offset} is early");
+            if let Some(name) = self.sequence(offset) {
                 let mut earlier = self
                     .unfinished
-                    .range(self.world.source.start.min(offset)..offset);
+                    .range(self.world.source.start.min(offset)..offset)
+                    .filter(|earlier| self.blocks(**earlier));
                 assert_eq!(
-                    earlier
-                        .find(|earlier_offset| self.published[**earlier_offset as usize].0 == *key),
+                    earlier.find(|earlier| self.sequence(**earlier).as_ref() == Some(&name)),
                     None,
                     "overtaken by {offset}"
                 );
-                if let Some(previous) = self.latest.insert(name.clone(), delivery.clone()) {
+                if !self.changes_contract
+                    && let Some(previous) = self.latest.insert(name, delivery.clone())
+                {
                     assert!(previous.offset() <= offset);
                     assert_eq!(
                         self.world.try_settle(&previous, Outcome::Extend(100)),
@@ -226,6 +252,9 @@ impl Workload {
             && paused.lost == 0
         {
             assert!(self.unfinished.remove(&paused.offset.0));
+            if self.changes_contract {
+                self.world.subscription.redrives.clear();
+            }
         }
     }
 
@@ -252,6 +281,7 @@ impl Workload {
         // A dead letter remains unfinished if it pauses a key.
         let dead = totals.dead_lettered - totals.redriven;
         let expected = match world.policy.contract {
+            _ if self.changes_contract => counted..=counted + dead,
             Contract::PausePartition => counted..=counted,
             Contract::PauseKey => counted..=counted + dead,
             _ => counted + dead..=counted + dead,
@@ -313,6 +343,7 @@ fn replay_equals_the_live_state_and_every_message_finishes_in_order() {
     let mut expired = 0;
     for seed in seeds(100) {
         let mut workload = Workload::new(seed);
+        workload.changes_contract = seed.is_multiple_of(4);
         for step in 0..800 {
             let before = workload.world.retained_batches();
             workload.step();
@@ -333,6 +364,7 @@ fn replay_equals_the_live_state_and_every_message_finishes_in_order() {
 fn corrupt_entries_with_valid_checksums_do_not_panic() {
     for seed in seeds(300) {
         let mut workload = Workload::new(seed);
+        workload.changes_contract = seed.is_multiple_of(3);
         (0..300).for_each(|_| workload.step());
         let Workload {
             mut world, mut rng, ..

@@ -241,6 +241,11 @@ impl World {
         }
     }
 
+    pub fn set_contract(&mut self, contract: Contract) {
+        self.policy.contract = contract;
+        self.policy.pauses_after_last_attempt = contract.is_ordered();
+    }
+
     pub fn enable_compaction(&mut self) {
         let source = self.image.topic(self.subscription.source).unwrap();
         let policy = [("cleanup.policy".into(), Some("compact".into()))];
@@ -306,8 +311,13 @@ impl World {
     fn replay(&self, indexes: Range<usize>) -> Result<(SharePartition, Snapshots), String> {
         let now = self.now.monotonic;
         let batches = &self.log.batches[indexes];
-        let mut partition =
-            SharePartition::new(self.log_id, &self.subscription, &self.settings, now);
+        let mut partition = SharePartition::new(
+            self.log_id,
+            &self.subscription,
+            self.policy.contract,
+            &self.settings,
+            now,
+        );
         let mut snapshots = Snapshots::default();
         for (offsets, batch) in batches {
             snapshots.on_replayed(Offset(offsets.start), partition.replay(batch)?);

@@ -6,6 +6,7 @@ pub mod cutovers;
 mod liveness;
 mod messages;
 mod operator;
+mod order_changes;
 mod plan;
 mod workers;
 
@@ -69,6 +70,8 @@ pub(super) struct ShareGroups {
     growths: u64,
     /// The rest of each run, by the retry log and the index of the delivery that precedes it.
     runs: BTreeMap<(PartitionId, usize), VecDeque<Delivery>>,
+    /// Whether the order has changed from or to `key`.
+    has_changed_key_order: bool,
     /// Set when the operator must resume all paused keys.
     is_draining: bool,
 }
@@ -113,6 +116,8 @@ impl ShareGroups {
 #[derive(Clone, Debug)]
 pub struct PendingShareRequest {
     start_us: u64,
+    /// The revision of the source topic on the destination core at that time.
+    revision: Option<u64>,
     purpose: Purpose,
 }
 
@@ -150,7 +155,12 @@ impl World {
         purpose: Purpose,
     ) -> RequestId {
         let start_us = self.now_us;
-        let kind = RequestKind::Share(PendingShareRequest { start_us, purpose });
+        let source = self.source_on(route.broker, route.core, log);
+        let kind = RequestKind::Share(PendingShareRequest {
+            start_us,
+            revision: source.map(|source| source.revision),
+            purpose,
+        });
         self.send_request(
             PendingRequest::new(client, route, log, REQUEST_TIMEOUT_MS, kind),
             request,
@@ -184,7 +194,10 @@ impl World {
             )?;
         }
         match &share.purpose {
-            Purpose::Fetch(lease) => self.on_share_fetched(id, pending, span, lease, result)?,
+            Purpose::Fetch(lease) => {
+                let order = self.promised_order(pending, share.revision);
+                self.on_share_fetched(id, pending, span, order, lease, result)?;
+            }
             Purpose::Settle(ranges) => self.on_settled(pending, ranges, result),
             purpose => self.on_operator_response(id, pending, span, purpose, result),
         }

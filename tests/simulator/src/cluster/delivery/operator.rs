@@ -98,7 +98,7 @@ impl World {
                 ShareAction::DescribeShare,
                 Purpose::Other,
             );
-            if plan.policy.order != Order::Unordered {
+            if plan.policy.strictest_order() != Order::Unordered {
                 self.send_action(
                     client,
                     (log, route),
@@ -329,14 +329,15 @@ impl World {
             .as_ref()
             .map(|paused| paused.offset)
             .filter(|offset| offset.get().is_multiple_of(2));
-        let key = listed
-            .and_then(|paused| paused.key)
-            .map_or("key-0".into(), |key| {
-                String::from_utf8_lossy(&key).into_owned()
-            });
-        let key = match self.plan.delivery.policy.order {
+        let is_listed = listed.is_some();
+        let key = listed.and_then(|paused| paused.key);
+        let key = key.map(|key| String::from_utf8_lossy(&key).into_owned());
+        let policy = &self.plan.delivery.policy;
+        let key = match policy.strictest_order() {
             Order::Unordered => return,
-            Order::Key => Some(key),
+            // The partition may have either order, and both accept the key that they have listed.
+            _ if is_listed && policy.order_changes.is_some() => key,
+            Order::Key => key.or_else(|| Some("key-0".into())),
             Order::Partition => None,
         };
         let key_bytes = key.clone().map(|key| key.into_bytes().into());
@@ -620,6 +621,8 @@ impl World {
         self.trace.cover_if(status.lane_bytes > 0, "lane");
         self.trace
             .cover_if(status.stall == Some(Stall::Outage), "outage");
+        self.trace
+            .cover_if(status.stall == Some(Stall::OrderChange), "order change");
         self.trace.cover_if(status.held_keys > 0, "held key");
         self.trace.cover_if(totals.expired > 0, "expired message");
         self.trace

@@ -75,6 +75,15 @@ fn contract(features: Features) -> Feature {
     contract.unwrap_or(Feature::DeadLetter)
 }
 
+/// The order that a contract promises.
+pub(super) fn order_of(contract: Feature) -> Order {
+    match contract {
+        Feature::PauseKey => Order::Key,
+        Feature::PausePartition => Order::Partition,
+        _ => Order::Unordered,
+    }
+}
+
 impl Plan {
     /// Chooses the contract and the partitioner of the source topic, and the messages of keyed producers.
     pub(in crate::cluster) fn add_messages(&mut self, rng: &mut Rng) {
@@ -163,11 +172,7 @@ impl Plan {
 impl DeliveryPlan {
     fn random(plan: &Plan, rng: &mut Rng) -> Self {
         let features = plan.features;
-        let order = match contract(features) {
-            Feature::PauseKey => Order::Key,
-            Feature::PausePartition => Order::Partition,
-            _ => Order::Unordered,
-        };
+        let order = order_of(contract(features));
         let changes_contract = order == Order::Unordered && plan.administrator.contract_one_in > 0;
         let drifts = plan
             .clock_rates_ppm
@@ -177,6 +182,7 @@ impl DeliveryPlan {
         Self {
             policy: Policy {
                 order,
+                order_changes: None,
                 continues: order != Order::Unordered && rng.one_in(3),
                 has_versions: features.has(Feature::ConvergeByVersion) || changes_contract,
                 may_omit_versions: changes_contract,

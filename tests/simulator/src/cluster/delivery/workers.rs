@@ -162,7 +162,9 @@ impl World {
         let end = self
             .rng
             .pick(&[SessionEnd::Closed, SessionEnd::Disconnected]);
-        if end == SessionEnd::Closed || self.plan.delivery.policy.order == Order::Unordered {
+        let may_be_unordered = self.plan.delivery.policy.order == Order::Unordered
+            || self.plan.administrator.contract_one_in > 0;
+        if end == SessionEnd::Closed || may_be_unordered {
             for held in self.worker(client).received.clone() {
                 self.record_settlement(held, Action::EndSession);
             }
@@ -195,6 +197,7 @@ impl World {
             *other == log || owner == Some((route.broker, route.core))
         });
         let new_session = SessionId(self.last_request + 1);
+        let run_max: u32 = if self.allows_runs() { u32::MAX } else { 1 };
         let worker = self.worker(client);
         let lease = LeaseRequest {
             messages_extra: if worker.uses_sessions { 2 } else { 0 },
@@ -202,7 +205,7 @@ impl World {
                 .uses_sessions
                 .then(|| *worker.session.get_or_insert(new_session)),
             is_combined: false,
-            run_max: self.rng.pick(&[1, 2, 20]),
+            run_max: run_max.min(self.rng.pick(&[1, 2, 20])),
             messages_max: self.rng.pick(&[1, 3, 20]),
             bytes_max: self.rng.pick(&[300, 1 << 20, 1 << 20]),
             lease_ms: if self.in_liveness_phase {
@@ -409,6 +412,7 @@ impl World {
         id: RequestId,
         pending: &PendingRequest,
         span: Span,
+        order: Order,
         request: &LeaseRequest,
         result: &RequestResult,
     ) -> CheckResult {
@@ -419,7 +423,7 @@ impl World {
         let mut count_max = (request.messages_max + request.messages_extra) as usize;
         for part in parts {
             if let Ok(leased) = &part.result {
-                fetched.extend(self.record_deliveries(part.log, span, request, leased)?);
+                fetched.extend(self.record_deliveries(part.log, span, order, request, leased)?);
                 count_max = if leased.is_isolated { 1 } else { count_max };
                 self.trace.cover_if(leased.is_isolated, "isolated delivery");
             }
@@ -446,6 +450,7 @@ impl World {
         &mut self,
         log: PartitionId,
         span: Span,
+        order: Order,
         request: &LeaseRequest,
         leased: &Leased,
     ) -> Result<Vec<Held>, Violation> {
@@ -512,8 +517,11 @@ impl World {
                     message.attempt > 1 && offset < history.log_start_offset,
                     "retry after retention",
                 );
+                self.trace
+                    .cover_if(order > history.policy.order, "delivery in a stricter order");
                 let sequence = history
                     .policy
+                    .strictest_order()
                     .sequence(&message.content.key)
                     .map(str::to_owned);
                 let delivery = Delivery {
@@ -521,6 +529,7 @@ impl World {
                     lease_ms: request.lease_ms.into(),
                     message,
                     version: record.and_then(|record| record.version()),
+                    order,
                     settlements: Vec::new(),
                 };
                 let index = history.deliveries.len();
