@@ -59,10 +59,16 @@ pub struct ResetArguments {
     #[arg(short, long)]
     topic: String,
     /// New position: earliest, latest, an offset, an age such as 1h, or a time such as 2026-01-31T12:00:00Z.
-    #[arg(long, value_parser = parse_start)]
-    to: StartAt,
+    #[arg(long, value_parser = parse_start, required_unless_present = "to_group")]
+    to: Option<StartAt>,
+    /// Continue where this stopped group has left off. Either group may be a consumer group or a share group.
+    #[arg(long, value_name = "GROUP", conflicts_with = "to", value_parser = crate::units::parse_id)]
+    to_group: Option<String>,
+    /// Create the group as a share group if it does not exist.
+    #[arg(long)]
+    share: bool,
     /// Reset only these partitions, separated by commas.
-    #[arg(short, long, value_delimiter = ',')]
+    #[arg(short, long = "partition", value_delimiter = ',')]
     partitions: Option<Vec<u32>>,
     /// Show the current and new offsets without changing them.
     #[arg(long)]
@@ -113,9 +119,15 @@ fn list(target: &TenantConnection, output: &Output) -> Result<(), Failure> {
 }
 
 fn reset(arguments: &ResetArguments, output: &Output) -> Result<(), Failure> {
+    let to = match (arguments.to, &arguments.to_group) {
+        (Some(position), _) => reset_target(position)?,
+        (None, Some(source)) => ResetTarget::Group(source.clone()),
+        (None, None) => return Err(Failure::usage("specify --to or --to-group")),
+    };
     let request = ResetRequest {
         topic: arguments.topic.clone(),
-        to: reset_target(arguments.to)?,
+        to,
+        share: arguments.share,
         isolation: None,
         partitions: arguments.partitions.clone(),
         dry_run: arguments.dry_run,

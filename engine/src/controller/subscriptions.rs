@@ -9,10 +9,12 @@ use alloc::{format, vec};
 use super::placement::NewPartitions;
 use super::topic_changes::replication_factor;
 use super::topics::{ShortDisks, TopicDefaults, TopicRequest, find_topic, plan_topic};
+use crate::group::wrong_group_type;
 use crate::ids::{Offset, RandomId, TenantId, TopicId};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::metadata::{
-    GroupConfigChange, Image, MetadataRecord, RedriveChange, Setting, SubscriptionCreated, Topic,
+    GroupConfigChange, GroupType, Image, MetadataRecord, RedriveChange, Setting,
+    SubscriptionCreated, Topic,
 };
 use crate::rejection::{DetailedRejection, Rejection};
 use crate::share::{Redrive, RedriveId, RedriveState, Subscription, SubscriptionKind};
@@ -65,8 +67,9 @@ pub fn find_subscription(
         same if same == kind => return Ok(Some(*id)),
         SubscriptionKind::Shadow if kind == SubscriptionKind::Share => return Ok(Some(*id)),
         SubscriptionKind::Shadow => "shadow",
-        SubscriptionKind::Share => "share",
-        SubscriptionKind::Consumer => "consumer",
+        SubscriptionKind::Share if kind == SubscriptionKind::Shadow => "share",
+        SubscriptionKind::Share => return Err(wrong_group_type(group, GroupType::Share)),
+        SubscriptionKind::Consumer => return Err(wrong_group_type(group, GroupType::Consumer)),
     };
     let detail = format!(
         "group {group} reads topic {} as a {actual} group; use another group id, or delete the group",

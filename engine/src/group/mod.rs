@@ -49,6 +49,7 @@ mod state;
 #[cfg(test)]
 mod tests;
 mod transactions;
+mod wrong_type;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
@@ -68,6 +69,7 @@ pub use progress::{GroupProgress, Probe, ProbeRequest, ProbeResponse, WithheldPa
 pub use protocol::{MemberDetails, MemberHeartbeat, MemberStatus, TopicAssignment};
 pub use replay::ReplayError;
 pub use settings::HTTP_USER_DATA_PREFIX;
+pub use wrong_type::wrong_group_type;
 
 use self::expiry::ExpiryClock;
 use self::id::GroupId;

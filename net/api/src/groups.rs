@@ -342,12 +342,15 @@ pub struct ResetRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<schema::PartitionIndex>>))]
     pub partitions: Option<Vec<u32>>,
+    /// The group must be a share group, and is created as one if it does not exist.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub share: bool,
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// The position to reset to: `"earliest"`, `"latest"`, `{"offset": N}` or `{"time_ms": N}`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The position to reset to: `"earliest"`, `"latest"`, `{"offset": N}`, `{"time_ms": N}` or `{"group": ID}`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum ResetTarget {
@@ -361,6 +364,8 @@ pub enum ResetTarget {
     /// high watermark if there is none.
     #[cfg_attr(feature = "openapi", schema(value_type = schema::Uint64))]
     TimeMs(u64),
+    /// The position of another group: the committed offset of a consumer group, or the oldest unfinished message of a share group.
+    Group(String),
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

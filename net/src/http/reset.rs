@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_api::groups as api;
 use corelog_engine::ids::{Offset, PartitionIndex};
-use corelog_engine::metadata::{Isolation, OffsetQuery};
+use corelog_engine::metadata::{Isolation, OffsetQuery, STRING_BYTES_MAX};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FoundOffset, GroupDescription, GroupState, PartitionDescription};
 
@@ -29,6 +29,8 @@ pub struct ResetRequest {
     pub isolation: Isolation,
     /// The partitions to reset, or `None` for all.
     pub partitions: Option<BTreeSet<PartitionIndex>>,
+    /// Whether the group must be a share group, or is created as one.
+    pub share: bool,
     /// Whether to report the new offsets without committing them.
     pub dry_run: bool,
 }
@@ -37,10 +39,15 @@ pub struct ResetRequest {
 ///
 /// # Errors
 ///
-/// 400 for an empty partition list or an out-of-range offset.
+/// 400 for an empty partition list, an out-of-range offset or an invalid group id.
 pub fn validate_reset(body: api::ResetRequest) -> Result<ResetRequest, Problem> {
     if let ResetTarget::Offset(offset) = body.to {
         validate_offset(offset)?;
+    }
+    if let ResetTarget::Group(source) = &body.to
+        && !(1..=STRING_BYTES_MAX).contains(&source.len())
+    {
+        return Err(Rejection::InvalidGroupId.into());
     }
     if body.partitions.as_ref().is_some_and(Vec::is_empty) {
         return Err(Problem::invalid(
@@ -53,21 +60,25 @@ pub fn validate_reset(body: api::ResetRequest) -> Result<ResetRequest, Problem> 
         target: body.to,
         isolation: body.isolation.unwrap_or_default().to_engine(),
         partitions: partitions.map(|all| all.into_iter().map(PartitionIndex).collect()),
+        share: body.share,
         dry_run: body.dry_run,
     })
 }
 
-/// Returns the offset lookup to run on each partition, or `None` if the partition description
-/// is sufficient.
-pub const fn offset_query(target: ResetTarget) -> Option<OffsetQuery> {
+/// Returns the offset lookup to run on each partition, if the target needs one.
+pub const fn offset_query(target: &ResetTarget) -> Option<OffsetQuery> {
     match target {
-        ResetTarget::TimeMs(time_ms) => Some(OffsetQuery::AtOrAfterMs(time_ms)),
-        ResetTarget::Earliest | ResetTarget::Latest | ResetTarget::Offset(_) => None,
+        ResetTarget::TimeMs(time_ms) => Some(OffsetQuery::AtOrAfterMs(*time_ms)),
+        ResetTarget::Earliest
+        | ResetTarget::Latest
+        | ResetTarget::Offset(_)
+        | ResetTarget::Group(_) => None,
     }
 }
 
 /// Resolves the target for one partition from its description and the result of
-/// [`offset_query`].
+/// [`offset_query`], or the position of the target group. A partition in which that group has no retained position starts at its
+/// oldest record.
 ///
 /// If records have been deleted from the log, a time before the oldest retained record is out
 /// of range. Matching records may be among those deleted, and starting later would skip them
@@ -77,11 +88,16 @@ pub const fn offset_query(target: ResetTarget) -> Option<OffsetQuery> {
 ///
 /// [`Rejection::OffsetOutOfRange`]. Use [`reset_out_of_range`] to report the valid ranges.
 pub fn resolve_target(
-    target: ResetTarget,
+    target: &ResetTarget,
     description: &PartitionDescription,
     found: Option<&FoundOffset>,
 ) -> Result<Offset, Rejection> {
-    match target {
+    match *target {
+        ResetTarget::Group(_) => {
+            let position = found.and_then(|found| found.offset).unwrap_or(Offset::ZERO);
+            let offset = position.max(description.log_start_offset);
+            resolve_target(&ResetTarget::Offset(offset.get()), description, None)
+        }
         ResetTarget::Earliest => Ok(description.log_start_offset),
         ResetTarget::Latest => Ok(description.high_watermark),
         ResetTarget::Offset(offset) => {
@@ -148,6 +164,38 @@ pub fn check_consumers(group: &GroupDescription) -> Result<Option<String>, Probl
             idle_ms / 1_000
         )
     }))
+}
+
+/// Checks that the group `source` has stopped, so that another can continue from its position. `leased` is the number of its
+/// leased messages. Returns a warning if a consumer without membership seems to run.
+///
+/// # Errors
+///
+/// 409 if the group has members.
+pub fn check_source(
+    source: &str,
+    group: &GroupDescription,
+    leased: u64,
+) -> Result<Option<String>, Problem> {
+    let Ok(warning) = check_consumers(group) else {
+        let detail = format!(
+            "no offsets were reset: group {source} has {} running member(s), so its position still changes; stop them first",
+            group.members.len()
+        );
+        return Err(Problem::rejected(Rejection::NonEmptyGroup).with_detail(detail));
+    };
+    Ok((warning.is_some() || leased > 0).then(|| {
+        format!("A client of group {source} may still be running. Both groups receive the messages that it processes from now on.")
+    }))
+}
+
+/// The warning for `count` partitions in which the group `source` has no retained position.
+pub fn position_warning(source: &str, count: usize) -> Option<String> {
+    (count > 0).then(|| {
+        format!(
+            "In {count} partition(s), group {source} has no position, or retention has passed it. They start at their oldest record."
+        )
+    })
 }
 
 /// The warning for the reset of a consumer group that does not exist.
@@ -227,6 +275,7 @@ mod tests {
             (r#""earliest""#, ResetTarget::Earliest),
             (r#""latest""#, ResetTarget::Latest),
             (r#"{"offset":7}"#, ResetTarget::Offset(7)),
+            (r#"{"group":"old"}"#, ResetTarget::Group("old".into())),
             (
                 r#"{"time_ms":1700000000000}"#,
                 ResetTarget::TimeMs(1_700_000_000_000),
@@ -255,6 +304,7 @@ mod tests {
             r#"{"offset":9223372036854775808}"#,
             r#"{"offset":"7"}"#,
             r#"{"earliest":1}"#,
+            r#"{"group":""}"#,
         ] {
             let problem = validate(&format!("{{\"topic\":\"orders\",\"to\":{to}}}")).unwrap_err();
             assert_eq!(problem.status(), 400, "{to}");
@@ -266,17 +316,17 @@ mod tests {
     #[test]
     fn offset_must_be_between_log_start_and_high_watermark() {
         let resolve =
-            |offset| resolve_target(ResetTarget::Offset(offset), &description(10, 20), None);
+            |offset| resolve_target(&ResetTarget::Offset(offset), &description(10, 20), None);
         assert_eq!(resolve(10), Ok(Offset(10)));
         assert_eq!(resolve(20), Ok(Offset(20)));
         assert_eq!(resolve(9), Err(Rejection::OffsetOutOfRange(None)));
         assert_eq!(resolve(21), Err(Rejection::OffsetOutOfRange(None)));
         assert_eq!(
-            resolve_target(ResetTarget::Earliest, &description(10, 20), None),
+            resolve_target(&ResetTarget::Earliest, &description(10, 20), None),
             Ok(Offset(10))
         );
         assert_eq!(
-            resolve_target(ResetTarget::Latest, &description(10, 20), None),
+            resolve_target(&ResetTarget::Latest, &description(10, 20), None),
             Ok(Offset(20))
         );
     }
@@ -284,7 +334,7 @@ mod tests {
     #[test]
     fn time_before_log_start_is_rejected_only_if_records_were_deleted() {
         let resolve_time = |time_ms, description, found: FoundOffset| {
-            resolve_target(ResetTarget::TimeMs(time_ms), &description, Some(&found))
+            resolve_target(&ResetTarget::TimeMs(time_ms), &description, Some(&found))
         };
         assert_eq!(
             resolve_time(500, description(10, 20), found(10, 600)),

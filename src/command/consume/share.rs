@@ -72,7 +72,7 @@ fn settings(arguments: &ConsumeArguments, group: &str) -> Result<ShareSettings, 
     let start = match arguments.from {
         Some(Position::At(StartAt::Offset(_)) | Position::BeforeEnd(_)) => {
             return Err(Failure::usage(
-                "with --share, --from takes earliest, latest, an age or a time; use `corelog group reset` to move to an offset",
+                "with --share, --from takes earliest, latest, an age or a time; use `corelog group reset --share` to start at an offset or where another group has left off",
             ));
         }
         Some(Position::At(start)) => Some(start),

@@ -81,6 +81,12 @@ impl Groups<'_> {
         Ok(self.include_expired(group, description))
     }
 
+    /// The type of a group, if it exists and the principal may describe it.
+    pub async fn find_type(self, group: &str) -> Option<GroupType> {
+        let found = self.describe(group).await.ok()?;
+        (found.state != GroupState::Dead).then_some(found.group_type)
+    }
+
     /// Whether a consumer group is known to have this id.
     pub async fn is_consumer_group(self, group: &str) -> bool {
         self.reject_consumer_group(group).await == Err(Rejection::WrongGroupType)

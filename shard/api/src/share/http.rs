@@ -477,6 +477,30 @@ async fn find_delayed(
     (is_selected && due_ms > context.shard.now().wall.0).then_some(Cancel(offset, key, due_ms))
 }
 
+/// The offset of the group's oldest unfinished message in each of `sources`, which are partitions of one topic, and the number of
+/// its leases there. There are no offsets if it does not subscribe to the topic.
+pub(crate) async fn oldest_unfinished(
+    service: &Service,
+    group: &str,
+    sources: &[PartitionId],
+) -> Result<(BTreeMap<PartitionId, Offset>, u64), Rejection> {
+    let logs = sources
+        .iter()
+        .filter_map(|source| service.subscriptions().retry_log(group, *source));
+    let statuses = service
+        .share_groups()
+        .call_each(Vec::from_iter(logs.map(|log| (log, DescribeShare))))
+        .await;
+    let mut offsets = BTreeMap::new();
+    let mut leased = 0_u64;
+    for (source, status) in sources.iter().zip(statuses) {
+        let status = status?;
+        offsets.insert(*source, status.start_offset);
+        leased = leased.saturating_add(status.leased);
+    }
+    Ok((offsets, leased))
+}
+
 /// Restarts delivery at `targets`, which are partitions of one topic. Returns their previous start offsets and number of leases.
 pub(crate) async fn reset(
     service: &Service,
@@ -484,21 +508,9 @@ pub(crate) async fn reset(
     targets: &[(PartitionId, Offset)],
     is_dry_run: bool,
 ) -> Result<(BTreeMap<PartitionId, Offset>, u64), Problem> {
-    let logs = targets
-        .iter()
-        .filter_map(|(source, _)| service.subscriptions().retry_log(group, *source));
-    let statuses = service
-        .share_groups()
-        .call_each(Vec::from_iter(logs.map(|log| (log, DescribeShare))))
-        .await;
-    let mut previous = BTreeMap::new();
-    let mut leased = 0_u64;
+    let sources = Vec::from_iter(targets.iter().map(|(source, _)| *source));
     // The reset starts only if all partitions are available, because it is atomic only within each.
-    for ((source, _), status) in targets.iter().zip(statuses) {
-        let status = status?;
-        previous.insert(*source, status.start_offset);
-        leased = leased.saturating_add(status.leased);
-    }
+    let (previous, leased) = oldest_unfinished(service, group, &sources).await?;
     if !is_dry_run && let Some((source, _)) = targets.first() {
         let offsets =
             BTreeMap::from_iter(targets.iter().map(|(id, offset)| (id.partition, *offset)));

@@ -5,9 +5,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use corelog_engine::group::wrong_group_type;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::limits::SESSION_TIMEOUT_MS;
-use corelog_engine::metadata::Topic;
+use corelog_engine::metadata::{GroupType, Topic};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Heartbeat, MemberFence, OffsetFetch, Sync};
 use corelog_engine::time::Monotonic;
@@ -60,9 +61,9 @@ pub(crate) async fn fetch(
     }
     // A fetch with positions may not involve the coordinator, which checks the type otherwise.
     if share::http::is_share_group(&context.service, group) {
-        return Err(Problem::rejected(Rejection::WrongGroupType).with_detail(format!(
-            "group {group} is a share group; add lease_ms to lease its messages, or use another group id"
-        )));
+        let error = wrong_group_type(group, GroupType::Share);
+        let detail = format!("{error}; or add lease_ms to lease its messages");
+        return Err(Problem::rejected(error.rejection).with_detail(detail));
     }
     let mut wait_until = context.shard.now().monotonic.plus_ms(request.wait_ms);
     let mut assignment = Assignment::new();

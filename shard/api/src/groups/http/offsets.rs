@@ -6,14 +6,15 @@ use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::{GroupType, Isolation};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{
-    Commit, DescribeGroup, FindOffset, FoundOffset, OffsetFetch, OffsetToCommit,
+    Commit, DescribeGroup, FindOffset, FoundOffset, GroupState, OffsetFetch, OffsetToCommit,
     PartitionDescription,
 };
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::http::offsets::{commit_response, validate_commit};
 use corelog_net::http::reset::{
-    ResetOffset, ResetRequest, check_consumers, creation_warning, lease_warning, offset_query,
-    reset_out_of_range, reset_response, resolve_target, validate_reset,
+    ResetOffset, ResetRequest, ResetTarget, check_consumers, check_source, creation_warning,
+    lease_warning, offset_query, position_warning, reset_out_of_range, reset_response,
+    resolve_target, validate_reset,
 };
 use corelog_net::http::{HttpResponse, Problem, RetainedRange};
 use corelog_runtime::tenants::{collect_yielding, consume_budget};
@@ -63,7 +64,7 @@ pub(crate) async fn commit_offsets(
     Ok(offload_if_large(service, work, move || commit_response(&request, &outcomes)).await)
 }
 
-/// Resets the group's offsets to an offset or a timestamp. For a consumer group, this is atomic
+/// Resets the group's offsets to an offset, a timestamp or those of another group. For a consumer group, this is atomic
 /// across the requested partitions.
 pub(crate) async fn reset_offsets(
     context: &mut RequestContext,
@@ -73,7 +74,18 @@ pub(crate) async fn reset_offsets(
     let partitions = partitions_to_reset(context, &request).await?;
     context.reserve_offsets(group, partitions.len()).await?;
     let described = context.service.groups().call(group, DescribeGroup).await?;
+    let is_share_group = described.group_type == GroupType::Share;
+    if request.share && !is_share_group && described.state != GroupState::Dead {
+        return Err(Rejection::WrongGroupType.into());
+    }
     let mut warnings = Vec::from_iter(check_consumers(&described)?);
+    // A position is read before the end of its log, which it could otherwise have passed.
+    let positions = match &request.target {
+        ResetTarget::Group(source) => {
+            Some(find_positions(context, source, &request.topic, &partitions, &mut warnings).await?)
+        }
+        _ => None,
+    };
     let log_state = context.service.partitions().describe(&partitions).await;
     let mut log_state: Vec<PartitionDescription> =
         log_state.into_iter().collect::<Result<_, Rejection>>()?;
@@ -82,11 +94,23 @@ pub(crate) async fn reset_offsets(
             log.high_watermark = log.stable_end();
         }
     }
-    let found = find_offsets(context, &request, &partitions).await?;
+    let found = match positions {
+        Some(positions) => positions,
+        None => find_offsets(context, &request, &partitions).await?,
+    };
+    if let ResetTarget::Group(source) = &request.target {
+        let is_retained = |(found, log): &(&Option<FoundOffset>, &PartitionDescription)| {
+            let position = found.and_then(|found| found.offset);
+            let is_empty = log.high_watermark == Offset::ZERO;
+            is_empty || position.is_some_and(|offset| offset >= log.log_start_offset)
+        };
+        let retained = found.iter().zip(&log_state).filter(is_retained).count();
+        warnings.extend(position_warning(source, partitions.len() - retained));
+    }
     let mut targets = Vec::with_capacity(partitions.len());
     let mut retained = Vec::new();
     for ((partition, log_state), found) in partitions.iter().zip(&log_state).zip(&found) {
-        match resolve_target(request.target, log_state, found.as_ref()) {
+        match resolve_target(&request.target, log_state, found.as_ref()) {
             Ok(offset) => targets.push((*partition, offset)),
             Err(_) => retained.push(RetainedRange {
                 topic: request.topic.clone(),
@@ -101,7 +125,7 @@ pub(crate) async fn reset_offsets(
         let encode = move || reset_out_of_range(&request, &retained);
         return Ok(offload_if_large(&context.service, work, encode).await);
     }
-    let previous = if described.group_type == GroupType::Share {
+    let previous = if is_share_group || request.share {
         let (previous, leased) =
             share::http::reset(&context.service, group, &targets, request.dry_run).await?;
         warnings.extend(lease_warning(leased));
@@ -155,7 +179,7 @@ async fn find_offsets(
     request: &ResetRequest,
     partitions: &[PartitionId],
 ) -> Result<Vec<Option<FoundOffset>>, Problem> {
-    let Some(query) = offset_query(request.target) else {
+    let Some(query) = offset_query(&request.target) else {
         return Ok(vec![None; partitions.len()]);
     };
     let lookups = partitions.iter().map(|&partition| FindOffset {
@@ -171,6 +195,37 @@ async fn find_offsets(
         .call_each(lookups.map(Ok))
         .await;
     results.into_iter().map(|found| Ok(Some(found?))).collect()
+}
+
+/// The position of the group `source` in each partition of `topic`. It must have one in at least one of them.
+async fn find_positions(
+    context: &RequestContext,
+    source: &str,
+    topic: &str,
+    partitions: &[PartitionId],
+    warnings: &mut Vec<String>,
+) -> Result<Vec<Option<FoundOffset>>, Problem> {
+    let described = context.service.groups().call(source, DescribeGroup).await?;
+    let (positions, leased) = if described.group_type == GroupType::Share {
+        share::http::oldest_unfinished(&context.service, source, partitions).await?
+    } else {
+        (previous_offsets(context, source, partitions).await?, 0)
+    };
+    warnings.extend(check_source(source, &described, leased)?);
+    if positions.is_empty() {
+        let detail = format!(
+            "no offsets were reset: group {source} has no position in topic {topic}; `corelog group list` shows the groups"
+        );
+        return Err(Problem::rejected(Rejection::GroupIdNotFound).with_detail(detail));
+    }
+    let found = |partition| {
+        Some(FoundOffset {
+            offset: positions.get(partition).copied(),
+            timestamp_ms: None,
+            leader_epoch: None,
+        })
+    };
+    Ok(partitions.iter().map(found).collect())
 }
 
 async fn previous_offsets(
