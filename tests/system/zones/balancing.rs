@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use corelog_harness::broker::{Broker, Options};
 use corelog_harness::wait;
 use corelog_harness::zones::{BrokerSpec, TestCluster, leader, partition_states};
+use corelog_steps::tiering::wait_for_counter;
 use serde_json::json;
 
 use crate::is_long;
@@ -99,6 +100,7 @@ fn follower_moves_to_an_idle_core_and_keeps_its_log() {
         acknowledged += 4 * u64::from(publish(&cluster.brokers[0], &busy));
         std::thread::sleep(next.saturating_duration_since(Instant::now()));
     }
+    wait_for_counter(&cluster.brokers[0], "corelog_core_moves_total");
     wait::until("publishes continue", || publish(&cluster.brokers[0], &busy));
     cluster.wait_converged("orders").unwrap();
 
