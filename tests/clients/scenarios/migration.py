@@ -1,74 +1,258 @@
-"""MirrorMaker 2, configured as in docs/migration.md, copies records, topic settings and group offsets from Apache Kafka."""
+"""Runs docs/migration.md: from Apache Kafka to ordered retries with MirrorMaker 2, and back."""
 
 import contextlib
+import json
+import os
 import pathlib
 import re
+import shlex
+import socket
+import struct
 
 from confluent_kafka import Producer, TopicPartition
+from confluent_kafka.admin import AclBinding, AclBindingFilter
 
 import kafka
 from cluster import PARTITIONS, Cluster, assert_equal, kill, launch, repeating, wait_for
-from processes import ROOT
+from processes import ROOT, progress, try_run
 
 DELETED = 100
+KEYS = 600
+ANY_PARTITION = -1
+WEEK_MS = "604800000"
+CHECK = "migrate check --source kafka --target corelog"
+VERIFY = "migrate verify --source kafka --target corelog"
 
 
-def migration(target):
+class Guide:
+    """Runs the commands of the guide as they are written, with the addresses of the test."""
+
+    def __init__(self, program, source, target):
+        self.program = program
+        text = (ROOT / "docs/migration.md").read_text()
+        (self.properties,) = re.findall(r"```properties\n(.*?)```", text, re.DOTALL)
+        self.unused = set(re.findall(r"^ *corelog (.*)", "".join(re.findall(r"```sh\n(.*?)```", text, re.DOTALL)), re.MULTILINE))
+        self.addresses = {"kafka-1:9092": source.brokers, "corelog-1:9092": target.brokers}
+        self.environment = {name: value for name, value in os.environ.items() if not name.startswith("CORELOG_")}
+        self.environment["XDG_CONFIG_HOME"] = os.getcwd()
+
+    def attempt(self, command):
+        self.unused.discard(command)
+        words = [self.addresses.get(word, word) for word in shlex.split(command)]
+        return try_run(self.program, "--json", *words, env=self.environment, input="")
+
+    def run(self, command):
+        result = self.attempt(command)
+        assert result.returncode == 0, f"{command}\n{result.stdout}{result.stderr}"
+        return result.stdout
+
+    def findings(self, command):
+        """Returns the findings of `migrate` as `LEVEL SUBJECT: DETAIL`, and whether it has succeeded."""
+        result = self.attempt(command)
+        findings = ["{level} {subject}: {detail}".format(**json.loads(line)) for line in result.stdout.splitlines()]
+        progress("\n  ".join([command, *findings, result.stderr]))
+        return findings, result.returncode == 0
+
+    def expect(self, command, *patterns):
+        """Requires a finding for each pattern, and a failure if and only if one of them is an error."""
+        findings, has_succeeded = self.findings(command)
+        for pattern in patterns:
+            assert any(re.match(pattern, finding) for finding in findings), f"no finding matches {pattern}"
+        assert has_succeeded != any(pattern.startswith("error") for pattern in patterns)
+
+    def start_copy(self, old, new):
+        settings = self.properties + f"old.bootstrap.servers = {old.brokers}\nnew.bootstrap.servers = {new.brokers}\n"
+        if new.size == 1:
+            topics = ("", "checkpoints.topic.", "offset-syncs.topic.", "offset.storage.", "status.storage.", "config.storage.")
+            settings += "".join(f"{topic}replication.factor = 1\n" for topic in topics)
+        pathlib.Path("mm2.properties").write_text(settings)
+        return launch("connect", "org.apache.kafka.connect.mirror.MirrorMaker", "mm2.properties")
+
+
+def migration(target, program):
     kafka.install()
-    broker = kafka.Kafka(pathlib.Path("kafka").resolve(), 1, {"offsets.topic.num.partitions": 1, "transaction.state.log.num.partitions": 1},
-                         heap_mb=384, quick=True)
+    settings = {"offsets.topic.num.partitions": 1, "transaction.state.log.num.partitions": 1} | kafka.authorizer_settings("admin")
+    broker = kafka.Kafka(pathlib.Path("kafka").resolve(), 1, settings, heap_mb=384, quick=True)
     try:
         broker.start_cluster()
-        migrate(Cluster(broker.bootstrap()), target)
+        source = Cluster(broker.bootstrap())
+        guide = Guide(program, source, target)
+        fill(source)
+        create_topics(guide, source, target)
+        copy(guide, source, target)
+        find_differences(guide, source, target)
+        use_ordered_retries(guide, target)
+        return_to_kafka(guide, source, target)
+        assert not guide.unused, f"the test does not run {guide.unused}"
     finally:
         broker.stop()
 
 
-def migrate(source, target):
-    (settings,) = re.findall(r"```properties\n(.*?)```", (ROOT / "docs/migration.md").read_text(), re.DOTALL)
-    settings += f"kafka.bootstrap.servers = {source.brokers}\ncorelog.bootstrap.servers = {target.brokers}\n"
-    pathlib.Path("mm2.properties").write_text(settings)
-
-    def publish(number, count=3):
-        source.publish("orders", [(index % PARTITIONS, f"key-{index}", f"order-{number}-{index}") for index in range(count)])
-
-    source.create("orders", {"retention.ms": "86400000"})
-    source.create("customers", {"cleanup.policy": "compact"})
+def fill(source):
+    source.create("orders")
+    source.create("customers", {"cleanup.policy": "compact", "max.message.bytes": str(50 << 20), "unclean.leader.election.enable": "true"})
     source.publish("customers", [(key % PARTITIONS, str(key), value) for value in ("old", "new") for key in range(30)] + [(0, "0", None)])
     # Deleted and aborted records make the offsets of the two clusters differ.
-    publish("early", 2 * DELETED * PARTITIONS)
+    publish(source, "early", KEYS)
     for deletion in source.admin.delete_records([TopicPartition("orders", index, DELETED) for index in range(PARTITIONS)]).values():
         deletion.result()
-    aborting = Producer(source.settings | {"transactional.id": "aborting"})
-    aborting.init_transactions()
-    aborting.begin_transaction()
-    aborting.produce("orders", "aborted", partition=0)
-    aborting.flush()
-    aborting.abort_transaction()
-    for group in ("lagging", "current"):
+    with open_transaction(source):
+        pass
+    for group in ("lagging", "billing"):
         commit(source, group, [DELETED] * PARTITIONS)
+    acls = [AclBinding("topic", "orders", "literal", "User:alice", "*", "read", "allow"),
+            AclBinding("topic", "orders", "literal", "Group:interns", "*", "read", "deny")]
+    for creation in source.admin.create_acls(acls).values():
+        creation.result()
+    set_quota(source, "client-id", "batch", "producer_byte_rate")
+    set_quota(source, "ip", "192.0.2.1", "connection_creation_rate")
 
-    process = launch("connect", "org.apache.kafka.connect.mirror.MirrorMaker", "mm2.properties")
-    with repeating(publish):
-        wait_for("the copy of the topic", lambda: "orders" in target.topics(), process)
+
+def create_topics(guide, source, target):
+    guide.run("profile create kafka -b kafka-1:9092")
+    guide.run("profile create corelog -b corelog-1:9092")
+    guide.run("profile use corelog")
+    refusals = ["error topic customers: .* refuses max.message.bytes", "error topic customers: .* refuses unclean.leader",
+                "error ACL Group:interns: corelog refuses", "error ACL User:alice: .* while a denial is refused"]
+    guide.expect(CHECK, *refusals, f"error topic orders: missing .*retention.ms={WEEK_MS}", "warning user alice",
+                 "warning quota client-id=batch: .*corelog quota", "warning quota ip=192.0.2.1: .*INVALID_REQUEST")
+    assert "orders" not in target.topics()
+    guide.expect(VERIFY, "error topic orders: missing")
+    guide.expect(f"{CHECK} --create", *refusals, "info topic orders: created")
+    assert "customers" not in target.topics()
+
+    source.configure("customers", {"max.message.bytes": str(8 << 20)})
+    for deletion in source.admin.delete_acls([AclBindingFilter("any", None, "any", "Group:interns", None, "any", "any")]).values():
+        deletion.result()
+    wait_for("the creation", lambda: guide.findings(f"{CHECK} --create --exclude-setting 'unclean.*'")[1])
+    guide.expect(CHECK, "error topic customers: unclean.leader.election.enable is true in the source and false")
+    source.configure("customers", {"unclean.leader.election.enable": "false"})
+    wait_for("equal settings", lambda: guide.findings(CHECK)[1])
+    assert '"alice"' in guide.run("acl list")
+    guide.expect(VERIFY, "error topic orders/0: the target lacks", "error topic customers/0: the target lacks",
+                 "error group billing: has no valid offset")
+    for arguments in ("--source corelog --target corelog", "--source kafka --target corelog orders misspelled"):
+        assert guide.attempt(f"migrate verify {arguments}").returncode != 0, arguments
+
+
+def copy(guide, source, target):
+    process = guide.start_copy(source, target)
+    with repeating(lambda number: publish(source, number)):
         reader = target.reader("orders")
-        reader.wait_for_more(DELETED * PARTITIONS + 50, process)
+        reader.wait_for_more(KEYS - DELETED * PARTITIONS + 50, process)
         # MirrorMaker cannot translate a position among the first records that it copies.
         commit(source, "lagging", source.end_offsets("orders", "read_committed"))
+        # The records at that position are copied before the failures, so they have no duplicates.
+        ends = source.end_offsets("orders", "read_committed")
+        wait_for("the lagging position", lambda: all(
+            copied > end - DELETED for copied, end in zip(target.end_offsets("orders", "read_committed"), ends)), process)
         target.kill_each_broker(reader, 100, process)
-    commit(source, "current", source.end_offsets("orders", "read_committed"))
-    orders = source.read("orders")
-    wait_for("all orders", lambda: reader.poll() and len({record.value() for record in reader.records}) >= len(orders), process)
-    wait_for("the offsets of the current group", lambda: target.committed("current", "orders") == target.end_offsets("orders", "read_committed"), process)
-    wait_for("the offsets of the lagging group", lambda: min(target.committed("lagging", "orders")) >= 0, process)
+        assert not guide.findings(VERIFY)[1], "the switch is called safe while a producer runs"
+    commit(source, "billing", source.end_offsets("orders", "read_committed"))
+    wait_for("the offsets of billing", lambda: target.committed("billing", "orders") == target.end_offsets("orders", "read_committed")
+             and guide.findings(VERIFY)[1], process)
     kill(process)
 
+    # Checks the verdict with another client.
     for topic in ("orders", "customers"):
         assert_equal(topic, contents(target.read(topic)), contents(source.read(topic)))
-    assert target.setting("orders", "retention.ms") == "86400000"
+    assert target.setting("orders", "retention.ms") == WEEK_MS
     assert target.setting("customers", "cleanup.policy") == "compact"
     skipped = set(unread(source, "lagging")) - set(unread(target, "lagging"))
     assert not skipped, f"the lagging group would skip {len(skipped)} records"
+
+
+def find_differences(guide, source, target):
+    """Makes each kind of change after a complete copy."""
+    commit(target, "lagging", target.end_offsets("orders", "read_committed"))
+    guide.expect(VERIFY, "error group lagging: may skip")
+    target.admin.delete_consumer_groups(["lagging"])["lagging"].result()
+    findings, _ = guide.findings(VERIFY)
+    for remedy in re.findall(r"group lagging: has no valid offset .* `corelog (.*)`", "\n".join(findings)):
+        guide.run(remedy)
+    guide.expect(VERIFY, "warning group lagging: will receive")
+    with contextlib.closing(source.consumer("billing")) as member:
+        member.subscribe(["orders"])
+        wait_for("the assignment", lambda: (member.poll(0.1), member.assignment())[1])
+        guide.expect(VERIFY, "error group billing: has members in the source")
+    with open_transaction(source):
+        guide.expect(VERIFY, "error topic orders: has an open transaction")
+    source.wait_for_transactions("orders")
+    target.publish("customers", [(1, "1", "changed")])
+    guide.expect(VERIFY, "error topic customers/1: the target lacks the latest record of 1 key")
+    guide.expect(f"{VERIFY} orders", "info topic orders: [1-9][0-9]+ records equal")
+    for cluster in (source, target):
+        cluster.admin.delete_consumer_groups(["lagging"])["lagging"].result()
+
+
+def use_ordered_retries(guide, target):
+    publish(target, "switched", 30)
+    guide.expect(f"{VERIFY} orders", "error topic orders/0: the record at offset .* is not in the source")
+    guide.run("topic alter orders -c corelog.order=key")
+    publish(target, "ordered", 30)
+    guide.run("group reset billing-workers --topic orders --share --to-group billing")
+    worker = 'value=$(cat); [ "$value $CORELOG_ATTEMPT" != "order-switched-0 1" ] && echo "$value" >> processed'
+    guide.run(f"consume orders --group billing-workers --share --max-records 61 --exit-when-idle 20s --exec {shlex.quote(worker)}")
+    processed = pathlib.Path("processed").read_text().split()
+    assert_equal("processed", sorted(processed), sorted(orders("switched", 30) + orders("ordered", 30)))
+    assert processed.index("order-switched-0") < processed.index("order-ordered-0"), "the retry has lost the order of its key"
+
+    publish(target, "late", 30)
+    guide.run("group reset billing --topic orders --to-group billing-workers")
+    guide.run("group delete billing-workers")
+    guide.run("topic alter orders -c corelog.order=none")
+    assert_equal("unread", sorted(value.decode() for *_, value in unread(target, "billing")), sorted(orders("late", 30)))
+
+
+def return_to_kafka(guide, old, new):
+    for deletion in old.admin.delete_topics(["orders", "customers"]).values():
+        deletion.result()
+    wait_for("the deletion", lambda: not {"orders", "customers"} & set(old.topics()))
+    arguments = "--source corelog --target kafka --exclude-setting 'corelog.*'"
+    guide.expect(f"migrate check {arguments} --create", "info topic orders: created")
+    commit(new, "billing", new.end_offsets("orders", "read_committed"))
+    process = guide.start_copy(new, old)
+    wait_for("the copy to Kafka", lambda: min(old.committed("billing", "orders")) >= 0 and guide.findings(f"migrate verify {arguments}")[1], process)
+    kill(process)
+    for topic in ("orders", "customers"):
+        assert_equal(topic, contents(old.read(topic)), contents(new.read(topic)))
+
+
+def orders(label, count):
+    return [f"order-{label}-{index}" for index in range(count)]
+
+
+def publish(cluster, label, count=10):
+    """The first ten keys cover all partitions."""
+    cluster.publish("orders", [(ANY_PARTITION, f"key-{index}", value) for index, value in enumerate(orders(label, count))])
+
+
+@contextlib.contextmanager
+def open_transaction(cluster):
+    """Publishes a record in a transaction, and aborts it after the block."""
+    producer = Producer(cluster.settings | {"transactional.id": "aborting"})
+    producer.init_transactions()
+    producer.begin_transaction()
+    producer.produce("orders", "aborted", partition=0)
+    producer.flush()
+    yield
+    producer.abort_transaction()
+
+
+def set_quota(cluster, entity_type, entity, key):
+    """Sends AlterClientQuotas version 0, which librdkafka lacks."""
+
+    def string(text):
+        return struct.pack(">h", len(text)) + text.encode()
+
+    one = struct.pack(">i", 1)
+    request = struct.pack(">hhi", 49, 0, 0) + string("test") + one + one + string(entity_type) + string(entity)
+    request += one + string(key) + struct.pack(">d??", 1e6, False, False)
+    host, port = cluster.brokers.split(":")
+    with socket.create_connection((host, int(port))) as connection:
+        connection.sendall(struct.pack(">i", len(request)) + request)
+        *_, error_code = struct.unpack(">iiiih", connection.recv(18, socket.MSG_WAITALL))
+    assert error_code == 0, f"quota {key}: error {error_code}"
 
 
 def commit(cluster, group, offsets):

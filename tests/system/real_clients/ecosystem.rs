@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError};
 
-use corelog_harness::broker::{Broker, Options};
+use corelog_harness::broker::{Broker, Options, binary};
 use corelog_harness::clients::PROGRAMS_VARIABLE;
 use corelog_harness::scratch::Scratch;
 use corelog_harness::zones::TestCluster;
@@ -105,8 +105,8 @@ fn flink_counts_exactly_once_and_resumes_from_a_checkpoint() {
 
 #[test]
 #[ignore = "requires the full client matrix, Apache Kafka"]
-fn mirror_maker_copies_records_and_group_offsets() {
-    run_in_three_zones(&["migration"]);
+fn migration_guide_leads_from_kafka_to_ordered_retries_and_back() {
+    run_in_three_zones(&["migration", binary().unwrap().to_str().unwrap()]);
 }
 
 #[test]
