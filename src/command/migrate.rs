@@ -235,7 +235,7 @@ pub fn run(command: &MigrateCommand, output: &Output) -> Result<(), Failure> {
                 Ok(())
             }
             errors => Err(Failure::new(format!(
-                "{refusal}; resolve the {} and repeat the command",
+                "{refusal}; resolve {} and repeat the command",
                 counted(errors, "error")
             ))),
         }
