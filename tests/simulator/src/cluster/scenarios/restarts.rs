@@ -36,7 +36,7 @@ fn planned_restart(world: &mut World, variant: u64) -> CheckResult {
         let command = AdminCommand::Drain { broker, drained };
         world.submit_until(&[command], "the broker's mode changes", |world| {
             let registered = world.consensus.image.broker(broker);
-            registered.is_some_and(|it| (it.mode == BrokerMode::Drained) == drained)
+            registered.is_some_and(|entry| (entry.mode == BrokerMode::Drained) == drained)
         })
     };
     let in_flight = world.send_to(broker);
