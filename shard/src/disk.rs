@@ -256,7 +256,7 @@ impl Disk {
             write_zeros(&file, 0, written_bytes).await?;
         }
         let is_synced = match creation {
-            Some(creation) => creation.try_sync().await?,
+            Some(creation) => creation.try_sync(&file).await?,
             None => false,
         };
         if !is_synced {

@@ -6,7 +6,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
@@ -416,6 +416,19 @@ fn control_socket_toggles_power_and_reports_stats() {
 #[test]
 #[ignore = "requires root, loop devices"]
 fn logs_that_share_their_syncs_are_on_the_device() {
+    let volume = LoopDisk::mount().unwrap();
+    assert_new_logs_reach(&volume, volume.path());
+
+    let linked = LoopDisk::mount().unwrap();
+    let root = volume.path().join("with-link");
+    fs::create_dir(&root).unwrap();
+    fs::create_dir(linked.path().join("topics")).unwrap();
+    symlink(linked.path().join("topics"), root.join("topics")).unwrap();
+    assert_new_logs_reach(&linked, root);
+}
+
+/// Creates many logs at once in the data directory `root`, and reads them from the device of `volume`.
+fn assert_new_logs_reach(volume: &LoopDisk, root: PathBuf) {
     const BYTES: u64 = 8_192;
     let files = || {
         (0..200).map(|index| FileId {
@@ -426,8 +439,6 @@ fn logs_that_share_their_syncs_are_on_the_device() {
             file: [LogFile::State, LogFile::Segment(Offset::ZERO)][index as usize % 2],
         })
     };
-    let volume = LoopDisk::mount().unwrap();
-    let root = volume.path();
     let create_all = move || async move {
         let disk = Rc::new(Disk::new(&root, 8));
         let create = |file| {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use rustix::fs::{FsWord, fstatfs, syncfs};
 
 use crate::core::blocking;
+use crate::file::DirectFile;
 use crate::shared_sync::SharedSyncs;
 
 /// With fewer concurrent creations, separate syncs are as fast.
@@ -68,10 +69,14 @@ impl Creation {
     ///
     /// # Errors
     /// Any I/O error of the file system since the group began to share its syncs.
-    pub async fn try_sync(&self) -> io::Result<bool> {
+    pub async fn try_sync(&self, file: &DirectFile) -> io::Result<bool> {
         let Some(root) = self.root.clone() else {
             return Ok(false);
         };
+        // A mount or a symbolic link below the data directory can lead to another file system.
+        if !file.shares_device_with(Arc::clone(&root)).await? {
+            return Ok(false);
+        }
         let group = Rc::clone(&self.group);
         let sync = async move |(): &()| {
             if group.has_failed.get() {

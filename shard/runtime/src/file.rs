@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -101,6 +101,12 @@ impl DirectFile {
     ) -> io::Result<T> {
         let file = Arc::clone(&self.file);
         blocking(move || call(&file)).await
+    }
+
+    /// Whether the file is on the same file system as `other`.
+    pub(crate) async fn shares_device_with(&self, other: Arc<File>) -> io::Result<bool> {
+        self.run_blocking(move |file| Ok(file.metadata()?.dev() == other.metadata()?.dev()))
+            .await
     }
 
     /// The file's length in bytes.
