@@ -141,7 +141,11 @@ impl Workload {
             }
             62 => world.is_congested = rng.one_in(4),
             63 => world.run(),
-            65 if self.changes_contract => world.set_contract(rng.pick(&CONTRACTS)),
+            65 if self.changes_contract => {
+                world.set_contract(rng.pick(&CONTRACTS));
+                // An empty log is replayed with the new order, which the live state takes on in a poll.
+                world.advance_clock(0);
+            }
             _ if !world.calls.is_empty() => {
                 let (token, target, request) = world
                     .calls
