@@ -155,6 +155,7 @@ fn latency_includes_commit_wait_but_not_fetch_wait() {
     cluster.stall(3, true);
     let published = cluster.send_publish(1, orders(), 1);
     cluster.advance_ms(400);
+    let resumed_at = cluster.now().monotonic;
     cluster.stall(2, false);
     cluster.stall(3, false);
     cluster.advance_ms(100);
@@ -167,8 +168,11 @@ fn latency_includes_commit_wait_but_not_fetch_wait() {
     assert!(stages.sum_us() >= 400_000, "{stages:?}");
     assert!(stages.disk_us < 100_000, "{stages:?}");
     assert!(cluster.take_response(3, waiting).is_some());
-    let durations_us = &cluster.core(3).counters().fetch_durations_us;
-    assert!(matches!(durations_us[..], [0..400_000]), "{durations_us:?}");
+    let starts = &cluster.core(3).counters().fetch_starts;
+    assert!(
+        matches!(starts[..], [start] if start >= resumed_at),
+        "{starts:?}"
+    );
 }
 
 #[test]
