@@ -50,9 +50,9 @@ impl GroupRequest {
 /// of its own tenant.
 #[derive(Clone, Copy, Debug)]
 pub enum Access<'a> {
-    /// Access the group.
+    /// Access the group. An operator or a monitor may also describe that of another tenant.
     Group(GroupAccess),
-    /// Describe the group. An operator may instead name another tenant, for the lag metrics.
+    /// Describe the group. An operator may name another tenant even after the control lease, for the lag metrics.
     Offsets,
     /// Read the group, describe the subscribed topics, and be the principal that the heartbeat names.
     Member(&'a MemberHeartbeat),
@@ -62,7 +62,7 @@ pub enum Access<'a> {
     TransactionalCommit(&'a TransactionalCommit),
     /// Delete the group, and read the topics of these partitions.
     DeleteOffsets(&'a [PartitionId]),
-    /// Nothing, because the service filters the response.
+    /// Nothing, because the service filters the response. An operator or a monitor may name another tenant.
     Listing,
     /// Describe the cluster. The request covers all tenants.
     DescribeCluster,

@@ -44,7 +44,18 @@ pub(crate) async fn list_permissions(
         permissions.tenant.push("create_topics".into());
     }
     if let Some(topic) = &query.topic {
-        permissions.topic = permitted(&TopicAccess::ALL.map(|access| Action::Topic(access, topic)));
+        // The name TENANT/TOPIC neither creates a topic nor reaches its records.
+        let applies = |access: &TopicAccess| {
+            !topic.contains('/')
+                || !matches!(
+                    access,
+                    TopicAccess::Read | TopicAccess::Write | TopicAccess::Create
+                )
+        };
+        let accesses = TopicAccess::ALL.into_iter().filter(applies);
+        permissions.topic = permitted(&Vec::from_iter(
+            accesses.map(|access| Action::Topic(access, topic)),
+        ));
     }
     if let Some(group) = &query.group {
         permissions.group = permitted(&GroupAccess::ALL.map(|access| Action::Group(access, group)));
