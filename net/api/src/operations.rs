@@ -368,7 +368,7 @@ operations! {
         document: [forwarded().errors(&[404, 409])],
     }
 
-    /// Reset a group to an offset or a timestamp.
+    /// Reset a group to an offset, a timestamp or the position of another group.
     ResetOffsets: POST "/v1/groups/{group}/offsets:reset" {
         call: reset_offsets(group: String),
         body: Json(groups::ResetRequest),

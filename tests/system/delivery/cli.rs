@@ -230,7 +230,7 @@ fn delays_and_local_errors_lose_no_message() {
         0,
         "later\ndue\n",
     );
-    assert_prints(fixture, "consume t -g plain --share", 1, "type");
+    assert_prints(fixture, "consume t -g plain --share", 1, "--to-group");
     assert_prints(fixture, "consume t -g g", 1, "share group");
 }
 
