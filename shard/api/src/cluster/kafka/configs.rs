@@ -1,6 +1,5 @@
 //! Configuration: DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources.
 
-use corelog_engine::admission::INTERNAL_PREFIX;
 use corelog_engine::catalog::Placement;
 use corelog_engine::controller::{ConfigDescription, TopicChange};
 use corelog_engine::ids::{BrokerId, TopicId};
@@ -10,6 +9,7 @@ use corelog_engine::metadata::{
 };
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
+use corelog_engine::{group, transaction};
 use corelog_net::endpoint::Endpoint;
 use corelog_net::kafka::configs::{
     DescribeConfigsOptions, RESOURCE_BROKER, RESOURCE_BROKER_LOGGER, RESOURCE_GROUP,
@@ -64,6 +64,10 @@ fn describe_resource(
             &resource.resource_name,
             |topic| topic_configs(resource, topic, detail),
         ),
+        RESOURCE_GROUP if resource.resource_name.is_empty() => Err(DetailedRejection::new(
+            Rejection::InvalidRequest,
+            "groups have no default resource; name a group",
+        )),
         RESOURCE_GROUP => match call
             .service
             .group_settings()
@@ -203,6 +207,12 @@ fn broker_settings(call: &Call, placement: Placement<'_>) -> Vec<SettingDescript
             "The broker's id within the cluster.",
         ),
         broker_setting(
+            "node.id",
+            settings.broker.to_string(),
+            SettingKind::Int,
+            "The same as broker.id.",
+        ),
+        broker_setting(
             "broker.rack",
             settings.startup.zone.clone(),
             string_kind,
@@ -242,10 +252,22 @@ fn broker_settings(call: &Call, placement: Placement<'_>) -> Vec<SettingDescript
             "Largest record published over HTTP, in bytes.",
         ),
         broker_setting(
-            "corelog.internal_prefix",
-            INTERNAL_PREFIX.to_owned(),
-            string_kind,
-            "Name prefix reserved for internal topics.",
+            "delete.topic.enable",
+            "true".to_owned(),
+            SettingKind::Boolean,
+            "Whether topics can be deleted.",
+        ),
+        broker_setting(
+            "offsets.retention.minutes",
+            (group::Settings::default().offsets_retention_ms / 60_000).to_string(),
+            SettingKind::Int,
+            "How long the offsets of an empty group are retained.",
+        ),
+        broker_setting(
+            "transaction.max.timeout.ms",
+            transaction::TIMEOUT_MS_MAX.to_string(),
+            SettingKind::Int,
+            "Longest timeout that a transactional producer can choose.",
         ),
         broker_setting(
             "log.dirs",
