@@ -124,7 +124,8 @@ fn both_protocols_reject_the_same_publishes_with_the_same_code() {
             1,
             ErrorCode::INVALID_TOPIC_EXCEPTION,
         ),
-        ("__missing", 0, 1, ErrorCode::INVALID_TOPIC_EXCEPTION),
+        ("__missing", 0, 1, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
+        ("__corelog_new", 0, 1, ErrorCode::INVALID_TOPIC_EXCEPTION),
     ] {
         let code = fixture.produce(topic, partition, time_ms, b"v");
         assert_eq!(code, expected, "{topic}");

@@ -4,9 +4,6 @@
 use crate::disk::DiskLevel;
 use crate::rejection::Rejection;
 
-/// Name prefix of internal topics.
-pub const INTERNAL_PREFIX: &str = "__";
-
 /// Classifies a request by its use of disk space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestClass {

@@ -7,7 +7,7 @@ use corelog_base::limits::TOPIC_NAME_BYTES_MAX;
 use corelog_base::rejection::{DetailedRejection, Rejection};
 use siphasher::sip128::SipHasher24;
 
-use super::OFFSETS_TOPIC;
+use super::{OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 
 /// Validates a topic name.
 ///
@@ -34,14 +34,13 @@ pub fn check_topic_name(name: &str) -> Result<(), DetailedRejection> {
     }
 }
 
-/// Whether the name is reserved for an internal topic.
+/// Whether the name is reserved for an internal topic, or would collide with one and prevent its creation. Other names
+/// that start with `__` belong to applications, such as the heartbeats of Debezium.
 pub fn is_reserved(name: &str) -> bool {
-    [
-        OFFSETS_TOPIC,
-        super::OBJECTS_TOPIC,
-        super::TRANSACTIONS_TOPIC,
-    ]
-    .contains(&name)
+    name.starts_with(['.', '_'])
+        && normalized_name(name).is_some_and(|name| {
+            name == OFFSETS_TOPIC || name == TRANSACTIONS_TOPIC || name.starts_with("__corelog")
+        })
 }
 
 /// The name with `.` replaced by `_`, or `None` if it contains neither.

@@ -1,5 +1,6 @@
 //! Validation of topic names and configs, and the resulting error messages.
 
+use corelog_engine::metadata::{OBJECTS_TOPIC, OFFSETS_TOPIC, TRANSACTIONS_TOPIC};
 use corelog_harness::kafka::Connection;
 use corelog_node::ClusterSetting;
 use corelog_steps::kafka::create_topic;
@@ -17,12 +18,15 @@ const BROKER_RESOURCE: i8 = 4;
 fn topic_names_follow_kafka_rules() {
     let mut fixture = Fixture::start();
     let longest = "a".repeat(249);
-    for name in [longest.as_str(), "a.b", "A-9"] {
+    for name in [longest.as_str(), "a.b", "A-9", "__debezium-heartbeat.a"] {
         let created = create_topic(&mut fixture.kafka, name, &[]);
         assert_eq!(created.error_code, ErrorCode::NONE, "{name}");
     }
     let too_long = "a".repeat(250);
-    for name in ["", ".", "..", "a b", "a/b", "é", &too_long, "a_b"] {
+    let invalid = ["", ".", "..", "a b", "a/b", "é", &too_long, "a_b"];
+    let reserved = [OFFSETS_TOPIC, OBJECTS_TOPIC, TRANSACTIONS_TOPIC];
+    let colliding = ["._transaction.state", "__corelog.objects"];
+    for name in invalid.into_iter().chain(reserved).chain(colliding) {
         let rejected = create_topic(&mut fixture.kafka, name, &[]);
         let code = ErrorCode::INVALID_TOPIC_EXCEPTION;
         assert_eq!(rejected.error_code, code, "{name}");

@@ -11,7 +11,6 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use corelog_base::admission::INTERNAL_PREFIX;
 use corelog_base::limits::{
     BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, DELAY_MS_MAX, INLINE_BYTES_MAX, LEASE_MS,
     SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX, TIMESTAMP_AHEAD_MS_DEFAULT,
@@ -278,7 +277,7 @@ impl Domain {
                 let number: i64 = value.parse().ok()?;
                 ((min..=max).contains(&number) || number == default).then(|| number.to_string())
             }
-            TopicName if value.starts_with(INTERNAL_PREFIX) => None,
+            TopicName if crate::topic_name::is_reserved(value) => None,
             TopicName => {
                 (value.is_empty() || check_topic_name(value).is_ok()).then(|| value.into())
             }

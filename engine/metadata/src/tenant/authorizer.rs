@@ -9,7 +9,6 @@
 
 use alloc::collections::BTreeSet;
 
-use corelog_base::admission::INTERNAL_PREFIX;
 use corelog_base::ids::TenantId;
 use corelog_base::rejection::{Rejection, RequiredRole};
 
@@ -19,6 +18,7 @@ use super::{
     TopicAccess,
 };
 use crate::OFFSETS_TOPIC;
+use crate::topic_name::is_reserved;
 
 /// The name of the only resource of type [`ResourceType::Cluster`].
 const CLUSTER_RESOURCE: &str = "kafka-cluster";
@@ -92,9 +92,7 @@ impl<'a> Authorizer<'a> {
             return Err(Rejection::CredentialsStale);
         }
         match (self.allows(action), action) {
-            (true, Action::Topic(access, name))
-                if !access.is_read_only() && name.starts_with(INTERNAL_PREFIX) =>
-            {
+            (true, Action::Topic(access, name)) if !access.is_read_only() && is_reserved(name) => {
                 Err(Rejection::InvalidTopic)
             }
             (true, _) => Ok(()),
