@@ -18,12 +18,7 @@ import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Future;
 import java.util.concurrent.TimeUnit;
 import org.apache.kafka.clients.admin.Admin;
-import org.apache.kafka.clients.admin.AlterConfigOp;
-import org.apache.kafka.clients.admin.ConfigEntry;
-import org.apache.kafka.clients.admin.NewPartitions;
-import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.OffsetSpec;
-import org.apache.kafka.clients.admin.RecordsToDelete;
 import org.apache.kafka.clients.consumer.AcknowledgeType;
 import org.apache.kafka.clients.consumer.CommitFailedException;
 import org.apache.kafka.clients.consumer.ConsumerRebalanceListener;
@@ -36,7 +31,6 @@ import org.apache.kafka.clients.producer.RecordMetadata;
 import org.apache.kafka.common.GroupState;
 import org.apache.kafka.common.KafkaException;
 import org.apache.kafka.common.TopicPartition;
-import org.apache.kafka.common.config.ConfigResource;
 import org.apache.kafka.common.errors.ApiException;
 import org.apache.kafka.common.errors.RebalanceInProgressException;
 import org.apache.kafka.common.protocol.Errors;
@@ -336,15 +330,6 @@ public final class JavaClient {
         }
     }
 
-    private static Map<String, String> configs(String[] words, int from) {
-        Map<String, String> configs = new LinkedHashMap<>();
-        for (int at = from; at < words.length; at++) {
-            String[] pair = words[at].split("=");
-            configs.put(pair[0], pair[1]);
-        }
-        return configs;
-    }
-
     private static Object offsets(Admin admin, String topic, long timeMs) throws ExecutionException, InterruptedException {
         var described = admin.describeTopics(List.of(topic)).allTopicNames().get().get(topic);
         Map<TopicPartition, OffsetSpec> wanted = new LinkedHashMap<>();
@@ -354,14 +339,6 @@ public final class JavaClient {
         List<Object> offsets = new ArrayList<>();
         wanted.keySet().forEach(item -> offsets.add(result.get(item).offset() < 0 ? null : result.get(item).offset()));
         return offsets;
-    }
-
-    private static Object publish(Properties properties, String topic, int length)
-            throws ExecutionException, InterruptedException {
-        try (var producer = new KafkaProducer<>(properties, new StringSerializer(), new StringSerializer())) {
-            producer.send(new ProducerRecord<>(topic, "x".repeat(length))).get();
-            return null;
-        }
     }
 
     private static List<String> send(Properties properties, String topic, int keys, String value) throws InterruptedException {
@@ -387,11 +364,6 @@ public final class JavaClient {
 
     private static Map<String, Call> calls(Properties properties, Admin admin) {
         Map<String, Call> calls = new LinkedHashMap<>();
-        calls.put("create", words -> {
-            var topic = new NewTopic(words[1], Optional.of(Integer.parseInt(words[2])), Optional.empty());
-            return admin.createTopics(List.of(topic.configs(configs(words, 3)))).all().get();
-        });
-        calls.put("delete", words -> admin.deleteTopics(List.of(words[1])).all().get());
         calls.put("groups", words -> admin.listGroups().all().get().stream().map(item -> item.groupId()).toList());
         calls.put("describe-group", words -> {
             var described = admin.describeConsumerGroups(List.of(words[1])).all().get().get(words[1]);
@@ -399,28 +371,7 @@ public final class JavaClient {
         });
         calls.put("delete-group", words -> admin.deleteConsumerGroups(List.of(words[1])).all().get());
         calls.put("offsets", words -> offsets(admin, words[1], Long.parseLong(words[2])));
-        calls.put("delete-records", words -> {
-            var partition = new TopicPartition(words[1], Integer.parseInt(words[2]));
-            var before = Map.of(partition, RecordsToDelete.beforeOffset(Long.parseLong(words[3])));
-            return admin.deleteRecords(before).lowWatermarks().get(partition).get().lowWatermark();
-        });
-        calls.put("add-partitions", words -> {
-            var count = NewPartitions.increaseTo(Integer.parseInt(words[2]));
-            return admin.createPartitions(Map.of(words[1], count)).all().get();
-        });
-        calls.put("configure", words -> {
-            Collection<AlterConfigOp> changes = new ArrayList<>();
-            configs(words, 2).forEach((name, value) ->
-                    changes.add(new AlterConfigOp(new ConfigEntry(name, value), AlterConfigOp.OpType.SET)));
-            var resource = new ConfigResource(ConfigResource.Type.TOPIC, words[1]);
-            return admin.incrementalAlterConfigs(Map.of(resource, changes)).all().get();
-        });
-        calls.put("publish", words -> publish(properties, words[1], Integer.parseInt(words[2])));
         calls.put("send", words -> send(properties, words[1], Integer.parseInt(words[2]), words[3]));
-        calls.put("config", words -> {
-            var resource = new ConfigResource(ConfigResource.Type.TOPIC, words[1]);
-            return admin.describeConfigs(List.of(resource)).all().get().get(resource).get(words[2]).value();
-        });
         return calls;
     }
 

@@ -60,7 +60,13 @@ pub static CLIENTS: [Client; 9] = [
     Client::fully_supported("platformatic"),
     Client::fully_supported("franz-go"),
     Client::fully_supported("sarama"),
-    Client::fully_supported("java"),
+    Client {
+        name: "java",
+        // `tests/clients/java/parity/` covers the administration of topics.
+        unsupported: &["create"],
+        security: None,
+        group_protocol: "classic",
+    },
 ];
 
 /// A record consumed by a client.

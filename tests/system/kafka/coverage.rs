@@ -1,19 +1,13 @@
-//! Compares the APIs, the group settings and the behavior that tools rely on with those of Apache Kafka.
+//! Compares the APIs and the behavior that tools rely on with those of Apache Kafka.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use corelog_harness::kafka::Connection;
 use corelog_steps::kafka::tools::{check_offsets_topic, check_record_errors};
-use corelog_steps::message;
-use corelog_wire::{
-    ApiVersionsRequest, DescribeConfigsRequest, DescribeConfigsResource, ErrorCode,
-    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResource, IncrementalAlterableConfig,
-};
+use corelog_wire::ApiVersionsRequest;
 
 use super::Fixture;
 use crate::native_client::kafka::Kafka;
-
-const GROUP_RESOURCE: i8 = 32;
 
 /// Kafka advertises these APIs only if it has a plugin that receives telemetry.
 const TELEMETRY: [ApiVersion; 2] = [(71, 0), (72, 0)];
@@ -23,7 +17,7 @@ type ApiVersion = (i16, i16);
 
 #[test]
 #[ignore = "requires Apache Kafka"]
-fn apache_kafka_has_no_undocumented_api_or_unknown_group_setting() {
+fn apache_kafka_has_no_undocumented_api() {
     let Some(apache) = Kafka::start_with("--set offsets.topic.num.partitions=1") else {
         return;
     };
@@ -34,43 +28,6 @@ fn apache_kafka_has_no_undocumented_api_or_unknown_group_setting() {
     let mut missing = &api_versions(&mut kafka) - &api_versions(corelog);
     missing.extend(TELEMETRY);
     assert_eq!(documented_as_missing(), missing, "update docs/kafka.md");
-
-    let expected = group_defaults(&mut kafka);
-    let defaults = group_defaults(corelog);
-    assert!(expected.len() >= 20, "{expected:?}");
-    let mut configs = Vec::new();
-    for (name, value) in &expected {
-        // Retries have a backoff here, and ten of them outlast a deploy.
-        let default = if name == "share.delivery.count.limit" {
-            "10"
-        } else {
-            value
-        };
-        assert_eq!(
-            defaults.get(name).map(String::as_str),
-            Some(default),
-            "{name}"
-        );
-        configs.push(IncrementalAlterableConfig {
-            name: name.as_str().into(),
-            value: Some(value.as_str().into()),
-            ..Default::default()
-        });
-    }
-    let resource = message!(IncrementalAlterConfigsResource {
-        resource_type: GROUP_RESOURCE,
-        resource_name: "configured",
-        configs: configs
-    });
-    let request = message!(IncrementalAlterConfigsRequest {
-        resources: [resource]
-    });
-    let altered = corelog.request(&request, 1).unwrap();
-    assert_eq!(
-        altered.responses[0].error_code,
-        ErrorCode::NONE,
-        "{altered:?}"
-    );
 
     check_record_errors(&mut kafka);
     check_offsets_topic(&mut kafka);
@@ -97,31 +54,4 @@ fn documented_as_missing() -> BTreeSet<ApiVersion> {
         missing.extend((number(min)..=number(max)).map(|version| (number(cells[2]), version)));
     }
     missing
-}
-
-/// A null value is returned as an empty one.
-fn group_defaults(broker: &mut Connection) -> BTreeMap<String, String> {
-    let resource = DescribeConfigsResource {
-        resource_type: GROUP_RESOURCE,
-        resource_name: "configured".into(),
-        configuration_keys: None,
-    };
-    let request = message!(DescribeConfigsRequest {
-        resources: [resource]
-    });
-    let configs = broker
-        .request(&request, 4)
-        .unwrap()
-        .results
-        .remove(0)
-        .configs;
-    configs
-        .into_iter()
-        .map(|config| {
-            (
-                config.name.to_string(),
-                config.value.unwrap_or_default().to_string(),
-            )
-        })
-        .collect()
 }

@@ -4,6 +4,7 @@ mod administration;
 mod coverage;
 mod edge_values;
 mod groups;
+mod java_parity;
 mod offsets_topic;
 mod timestamps;
 mod transactions;

@@ -40,7 +40,7 @@ const CODECS: [Codec; 5] = [
     Codec::Zstd,
 ];
 
-/// An Apache Kafka broker with one listener per security protocol.
+/// Apache Kafka, with one listener per security protocol.
 pub struct Kafka {
     process: Child,
     info: Value,
@@ -56,13 +56,17 @@ impl Kafka {
 
     /// Like [`Kafka::start`], with space-separated arguments for the launcher.
     pub fn start_with(arguments: &str) -> Option<Self> {
+        Self::launch(&format!("--one {arguments}"))
+    }
+
+    /// Like [`Kafka::start_with`], but starts three brokers unless the arguments contain `--one`.
+    pub fn launch(arguments: &str) -> Option<Self> {
         let Some(launcher) = std::env::var_os(LAUNCHER_VARIABLE) else {
             eprintln!("skipped: Apache Kafka (requires {LAUNCHER_VARIABLE})");
             return None;
         };
         let scratch = Scratch::new("corelog-kafka").unwrap();
         let mut process = Command::new(launcher)
-            .arg("--one")
             .args(arguments.split_whitespace())
             .arg("--directory")
             .arg(scratch.path().join("kafka"))
