@@ -97,12 +97,12 @@ pub use restores::{
 };
 pub use settings::ControllerSettings;
 pub use status::ControllerStatus;
+pub use stored_keys::StoredKeys;
 pub use subscriptions::{
     SubscriptionRequest, add_redrive, change_group_config, create_dead_letter_topic,
     find_subscription, remove_group, set_redrive_state, subscribe, unsubscribe,
 };
 pub use tenants::{change_registry, ensure_initial_operator, reset_initial_operator};
-pub use stored_keys::StoredKeys;
 pub use topic_changes::{MirroredPartitions, TopicChange, change_topic};
 pub use topics::{
     TopicDefaults, TopicPlan, TopicRequest, create_topic, delete_topic, ensure_objects_topic,
