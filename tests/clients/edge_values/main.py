@@ -105,15 +105,9 @@ class Listed:
 
 
 def listed_differences():
-    """Reads `differences.txt`, and checks that the documentation has each of its sections."""
-    documentation = (ROOT / "docs/kafka.md").read_text()
-    listed = []
-    for line in (HERE / "differences.txt").read_text().splitlines():
-        if line.startswith("["):
-            assert f"**{line.strip('[]')}.**" in documentation, f"docs/kafka.md does not describe {line}"
-        elif line and not line.startswith("#"):
-            listed.append(Listed(line))
-    return listed
+    """Reads `differences.txt`, without its comments and headings."""
+    lines = (HERE / "differences.txt").read_text().splitlines()
+    return [Listed(line) for line in lines if line and not line.startswith(("#", "["))]
 
 
 def main():

@@ -37,7 +37,7 @@ import org.apache.kafka.common.protocol.Errors;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
-/** Test driver for the Apache Kafka Java client. See {@code docs/kafka.md} for the shared command-line interface. */
+/** Test driver for the Apache Kafka Java client. See {@code tests/clients/README.md} for the shared command-line interface. */
 public final class JavaClient {
     private static final ObjectMapper JSON = new ObjectMapper();
     private static final BufferedReader INSTRUCTIONS = new BufferedReader(new InputStreamReader(System.in));

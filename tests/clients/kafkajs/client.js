@@ -1,4 +1,4 @@
-// Test driver for kafkajs with the usual codec plugins. See `docs/kafka.md` for the shared command-line interface.
+// Test driver for kafkajs with the usual codec plugins. See `tests/clients/README.md` for the shared command-line interface.
 'use strict'
 
 const readline = require('readline')

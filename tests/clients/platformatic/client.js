@@ -1,4 +1,4 @@
-// Test driver for @platformatic/kafka. See `docs/kafka.md` for the shared command-line interface.
+// Test driver for @platformatic/kafka. See `tests/clients/README.md` for the shared command-line interface.
 
 import { once } from 'node:events'
 import { createInterface } from 'node:readline'

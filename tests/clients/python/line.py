@@ -1,4 +1,4 @@
-"""The shared command-line interface of the test drivers, for Python clients. See `docs/kafka.md`."""
+"""The shared command-line interface of the test drivers, for Python clients. See `tests/clients/README.md`."""
 
 import json
 import os

@@ -1,5 +1,5 @@
 //! Runs third-party Kafka clients. Each client has a driver program with the same command line and
-//! JSON output, so tests are independent of the client's language. `docs/kafka.md` describes the
+//! JSON output, so tests are independent of the client's language. `tests/clients/README.md` describes the
 //! interface.
 
 // A client failure fails the test, with the client's stderr in the panic message.

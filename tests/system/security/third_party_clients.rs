@@ -17,7 +17,7 @@ const PASSWORD_MECHANISMS: [&str; 3] = ["PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512
 const TOKEN: &str = "OAUTHBEARER";
 const CERTIFICATE: &str = "certificate";
 
-/// The security settings of a driver, as described in `docs/kafka.md`.
+/// The security settings of a driver, as described in `tests/clients/README.md`.
 type Security = BTreeMap<&'static str, String>;
 
 /// Writes the files for one way to log in, and returns the settings that refer to them.

@@ -1,4 +1,4 @@
-// Package line implements the shared command-line interface of the test drivers for Go clients. See docs/kafka.md.
+// Package line implements the shared command-line interface of the test drivers for Go clients. See tests/clients/README.md.
 package line
 
 import (
