@@ -7,7 +7,7 @@
 //!    deletion and recovery never make a publish wait for a slot.
 //! 3. At most one large read is in flight, and the next one waits for the durable writes that were
 //!    in flight when it started. The kernel prioritizes reads: two continuous 2 MiB reads raised
-//!    the latency of 100 kB durable writes from 0.5 ms to 26 ms (`docs/decisions/0008-read-pacing.md`).
+//!    the latency of 100 kB durable writes from 0.5 ms to 26 ms.
 //! 4. The engine bounds the queue length: it issues a few operations per partition, plus reads
 //!    within the memory budget.
 //! 5. While several tenants use the disk, foreground operations are split into chunks of at most one

@@ -193,7 +193,7 @@ impl fmt::Display for FileId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId(pub u64);
 
-/// How blocks past the end of the log are preallocated (`docs/decisions/0004-preallocation.md`).
+/// How blocks past the end of the log are preallocated (`docs/decisions.md`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Preallocation {
     /// Written with zeros, so that a later durable write needs no file system metadata update. This

@@ -3,8 +3,7 @@
 //! Every batch enters a probation queue that all logs share and that has a sixteenth of the cache.
 //! It then moves to the protected queue if its partition has consumers or a responsive follower
 //! still needs it. Other batches are evicted, so their memory is reused while it is still in the
-//! CPU cache. Keeping every batch would write each new one into cold memory
-//! (`docs/decisions/0010-tail-cache-eviction.md`).
+//! CPU cache. Keeping every batch would write each new one into cold memory.
 //!
 //! Invariants:
 //! 1. The oldest batches of a log are evicted first, so its cached range has no gaps.

@@ -1,4 +1,4 @@
-//! Collects the publishes that reach a core, so that one step handles them together (`docs/decisions/0019-grouped-steps.md`).
+//! Collects the publishes that reach a core, so that one step handles them together (`docs/decisions.md`).
 //!
 //! Publishes arrive in *groups*: the batches of one request that this core owns. A group has one response, with a result for each
 //! publish. Each tenant's publishes wait separately, until the next iteration of the reactor or the end of its commit window.

@@ -2,7 +2,7 @@
 //!
 //! The *coordinator* of a transactional id leads a partition of an internal topic. It records the *participants* of a
 //! transaction, decides the outcome, and then writes a *marker* to each participant. Every replica derives a
-//! [`TransactionTable`] from its log. `docs/decisions/0018-transactions.md` gives the reasons for the design.
+//! [`TransactionTable`] from its log. `docs/decisions.md` gives the reasons for the design.
 //!
 //! Invariants:
 //! 1. A participant stores a write only after the coordinator has committed it as a participant, and only before the

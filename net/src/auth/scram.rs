@@ -1,4 +1,4 @@
-//! The server side of SCRAM (RFC 5802). `docs/decisions/0014-scram-server.md` explains why it is not a library.
+//! The server side of SCRAM (RFC 5802). `docs/decisions.md` explains why it is not a library.
 //!
 //! The client computes the slow hash. The server's steps take microseconds and may run on a core.
 

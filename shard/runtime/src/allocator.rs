@@ -2,7 +2,7 @@
 //!
 //! On 4 KiB pages, a 1 MiB buffer consists of up to 256 physical segments that the kernel pins and
 //! passes to the device separately. On a huge page it is one segment. See
-//! `docs/decisions/0006-huge-pages.md` for measurements.
+//! `docs/decisions.md` for measurements.
 
 use std::alloc::{GlobalAlloc, Layout};
 

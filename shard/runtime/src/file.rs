@@ -34,7 +34,7 @@ const CANCELED_BACKOFF: Duration = Duration::from_millis(10);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SyncMode {
     /// Writes with `RWF_DSYNC`, which takes one request instead of two. See
-    /// `docs/decisions/0003-dsync-writes.md` for measurements.
+    /// `docs/decisions.md` for measurements.
     #[default]
     SyncedWrites,
     /// A plain write followed by `fdatasync`. Exists for comparison in benchmarks.

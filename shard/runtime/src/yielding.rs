@@ -1,7 +1,7 @@
 //! Decides when a busy core yields its CPU to the kernel's workers.
 //!
 //! Without FUA, a durable write is completed by a kernel worker that is bound to one CPU and must be woken up to three times.
-//! If a core keeps that CPU busy, each wakeup can wait for the next scheduler tick (`docs/decisions/0003-dsync-writes.md`).
+//! If a core keeps that CPU busy, each wakeup can wait for the next scheduler tick (`docs/decisions.md`).
 //!
 //! Invariants:
 //! 1. Long yields, which give the CPU to another busy thread, take about 1% of a core's time.

@@ -1,5 +1,5 @@
 //! The write-ahead journal of one core, which combines the small appends of many logs into one durable write
-//! (`docs/decisions/0002-file-per-partition.md`).
+//! (`docs/decisions.md`).
 //!
 //! The journal lies between the logs and the disk, and keeps the guarantees of [`DiskRequest`]. It completes a small
 //! append once a *record* of it is durable, and keeps the bytes in the partition's *tail* until it *flushes* them to the
