@@ -515,7 +515,8 @@ impl World {
     /// The oldest entries are ignored because each log prunes them independently.
     ///
     /// A follower also keeps the entries that precede its leader's first one. If that one is at offset zero, they
-    /// differ between replicas but have no effect (`docs/replication.md`, "Empty epochs at offset zero").
+    /// differ between replicas but have no effect. Their epochs have no records, and an election uses only the newest
+    /// entry. If that is one of them, the log is empty, as it was when that epoch's leader was elected.
     fn check_history(
         &self,
         (id, log_id): (BrokerId, LogId),

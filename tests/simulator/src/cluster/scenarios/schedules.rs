@@ -1,4 +1,4 @@
-//! The ten schedules at the end of `docs/replication.md`.
+//! Orders of messages, writes and crashes that are difficult for the replication protocol (`docs/replication.md`).
 
 use corelog_engine::controller::AdminCommand;
 use corelog_engine::ids::{BrokerId, Offset};
