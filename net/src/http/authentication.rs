@@ -7,6 +7,7 @@ use base64::engine::general_purpose::STANDARD;
 use corelog_engine::rejection::Rejection;
 
 use super::Problem;
+use super::problem::HttpError;
 use crate::auth::sasl::utf8;
 use crate::auth::{AuthError, Credentials};
 
@@ -58,10 +59,7 @@ pub fn check_origin(
     if is_same_origin {
         Ok(())
     } else {
-        Err(forbidden(
-            "cross_origin_request",
-            "requests from web pages of another origin are not allowed",
-        ))
+        Err(Problem::http(HttpError::CrossOriginRequest))
     }
 }
 
@@ -84,17 +82,10 @@ pub fn check_host(host: &[u8], allowed: &[String]) -> Result<(), Problem> {
     {
         return Ok(());
     }
-    let problem = forbidden(
-        "host_not_allowed",
-        "the host name is not allowed without credentials",
-    );
+    let problem = Problem::http(HttpError::HostNotAllowed);
     Err(problem.with_detail(format!(
         "use an IP address, or add {name} to http_allowed_hosts"
     )))
-}
-
-fn forbidden(kind: &'static str, title: &'static str) -> Problem {
-    Problem::rejected(Rejection::InvalidRequest).with_kind(kind, 403, title)
 }
 
 impl From<AuthError> for Problem {
@@ -103,7 +94,7 @@ impl From<AuthError> for Problem {
             AuthError::Stale => Self::rejected(Rejection::CredentialsStale),
             AuthError::Unavailable(_) => Self::rejected(Rejection::Overloaded),
             // Status 401 would prompt the client to send its password in plaintext.
-            AuthError::TlsRequired => forbidden("tls_required", "the connection is not encrypted"),
+            AuthError::TlsRequired => Problem::http(HttpError::TlsRequired),
             _ => Self::rejected(Rejection::AuthenticationFailed),
         };
         problem.with_detail(error.to_string())

@@ -9,7 +9,7 @@ use corelog_engine::rejection::Rejection;
 
 use super::limits::{HEAD_BYTES_MAX, HEADERS_MAX, PATH_BYTES_MAX, QUERY_BYTES_MAX, body_bytes_max};
 use super::payloads::payload_too_large;
-use super::problem::Problem;
+use super::problem::{HttpError, Problem};
 use crate::auth::LOGIN_BYTES_MAX;
 
 /// The unparsed request headers that describe the body.
@@ -54,11 +54,7 @@ pub fn check_headers<'a>(
             return Err(Problem::invalid(detail));
         }
         if name == "transfer-encoding" && !value.trim_ascii().eq_ignore_ascii_case(b"chunked") {
-            return Err(Problem::rejected(Rejection::InvalidRequest).with_kind(
-                "not_implemented",
-                501,
-                "only the chunked transfer coding is supported",
-            ));
+            return Err(Problem::http(HttpError::NotImplemented));
         }
     }
     let [has_host, ..] = seen;
@@ -82,11 +78,7 @@ pub fn check_head(head: &RequestHead<'_>, route: &Route) -> Result<(), Problem> 
     if let Some(expect) = head.expect
         && !expect.eq_ignore_ascii_case(b"100-continue")
     {
-        return Err(Problem::rejected(Rejection::InvalidRequest).with_kind(
-            "expectation_failed",
-            417,
-            "only the 100-continue expectation is supported",
-        ));
+        return Err(Problem::http(HttpError::ExpectationFailed));
     }
     let is_payload = match route.spec().body {
         Some(BodyKind::Publish) => is_raw_payload(head.content_type),
@@ -143,11 +135,7 @@ pub fn body_too_large(bytes: u64, body_bytes_max: usize) -> Problem {
 pub fn malformed_request(status: u16) -> Problem {
     match status {
         414 => uri_too_long(),
-        431 => Problem::rejected(Rejection::InvalidRequest).with_kind(
-            "request_header_fields_too_large",
-            431,
-            "request headers exceed the count or size limit",
-        )
+        431 => Problem::http(HttpError::RequestHeaderFieldsTooLarge)
         .with_detail(format!(
             "the limit is {HEADERS_MAX} headers and {HEAD_BYTES_MAX} bytes, or {LOGIN_BYTES_MAX} bytes \
              if the broker requires authentication"
@@ -158,12 +146,7 @@ pub fn malformed_request(status: u16) -> Problem {
 
 /// Returns the 414 error for a path or query that exceeds its limit.
 pub(super) fn uri_too_long() -> Problem {
-    Problem::rejected(Rejection::InvalidRequest).with_kind(
-        "uri_too_long",
-        414,
-        "the path or the query is too long",
-    )
-    .with_detail(format!(
+    Problem::http(HttpError::UriTooLong).with_detail(format!(
         "the limit is {PATH_BYTES_MAX} bytes for the path and {QUERY_BYTES_MAX} bytes for the query"
     ))
 }
@@ -171,19 +154,11 @@ pub(super) fn uri_too_long() -> Problem {
 /// Returns the 408 error for a slow or stalled body. The request had no effect and is safe to
 /// retry.
 pub fn body_timeout() -> Problem {
-    Problem::rejected(Rejection::RequestTimedOut).with_kind(
-        "request_timeout",
-        408,
-        "timed out reading the request body; retry the request",
-    )
+    Problem::rejected(Rejection::RequestTimedOut).with_kind(HttpError::RequestTimeout)
 }
 
 fn unsupported_media_type() -> Problem {
-    Problem::rejected(Rejection::InvalidRequest).with_kind(
-        "unsupported_media_type",
-        415,
-        "unsupported media type; send JSON as application/json in UTF-8, for example with curl --json",
-    )
+    Problem::http(HttpError::UnsupportedMediaType)
 }
 
 /// Whether `content_type` is one of `media_types`. JSON may only declare the UTF-8 charset (RFC

@@ -14,6 +14,7 @@ use corelog_engine::ids::TenantId;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use ring::hmac;
 
+use super::problem::HttpError;
 use super::{HttpResponse, Problem};
 
 pub use crate::operations::payloads::{Direction, Grant, payload_too_large};
@@ -89,11 +90,7 @@ impl UrlSigner {
 
 /// Returns the 403 error for a signed URL that permits nothing.
 pub fn invalid_url() -> Problem {
-    Problem::rejected(Rejection::InvalidRequest).with_kind(
-        "invalid_signed_url",
-        403,
-        "the signed URL is invalid, has expired or does not permit this method; request a new URL",
-    )
+    Problem::http(HttpError::InvalidSignedUrl)
 }
 
 /// Returns the size and the digest.

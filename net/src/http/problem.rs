@@ -17,31 +17,50 @@ pub use corelog_api::problem::RetainedRange;
 /// The media type of every error response.
 pub const PROBLEM_CONTENT_TYPE: &str = "application/problem+json";
 
-/// The `type` values of HTTP-specific errors.
-pub(super) const HTTP_ERROR_TYPES: &[&str] = &[
-    "cross_origin_request",
-    "expectation_failed",
-    "host_not_allowed",
-    "invalid_signed_url",
-    "method_not_allowed",
-    "no_schema_registry",
-    "no_such_message",
-    "no_such_route",
-    "no_such_schema",
-    "no_such_transaction",
-    "not_acceptable",
-    "not_implemented",
-    "not_ready",
-    "outcome_unknown",
-    "request_header_fields_too_large",
-    "request_timeout",
-    "schema_registry_failed",
-    "tls_required",
-    "transaction_not_hanging",
-    "transaction_open",
-    "unsupported_media_type",
-    "uri_too_long",
-];
+macro_rules! http_errors {
+    ($($name:ident, $status:literal, $kind:literal, $title:literal;)*) => {
+        /// An error that only the HTTP API has.
+        #[derive(Clone, Copy, Debug)]
+        pub(super) enum HttpError {
+            $($name,)*
+        }
+
+        impl HttpError {
+            #[cfg(test)]
+            pub(super) const ALL: &[Self] = &[$(Self::$name,)*];
+
+            /// The status, the `type` and the title.
+            pub(super) const fn describe(self) -> (u16, &'static str, &'static str) {
+                match self { $(Self::$name => ($status, $kind, $title),)* }
+            }
+        }
+    };
+}
+
+http_errors! {
+    CrossOriginRequest, 403, "cross_origin_request", "requests from web pages of another origin are not allowed";
+    ExpectationFailed, 417, "expectation_failed", "only the 100-continue expectation is supported";
+    HostNotAllowed, 403, "host_not_allowed", "the host name is not allowed without credentials";
+    InvalidSignedUrl, 403, "invalid_signed_url", "the signed URL is invalid, has expired or does not permit this method; request a new URL";
+    MethodNotAllowed, 405, "method_not_allowed", "method not allowed for this path; see the allow header";
+    NoSchemaRegistry, 404, "no_schema_registry", "no schema registry is configured";
+    NoSuchMessage, 404, "no_such_message", "no message exists at this offset; it may be a transaction marker, aborted or compacted";
+    NoSuchRoute, 404, "no_such_route", "unknown path; see docs/http.md for the available endpoints";
+    NoSuchSchema, 404, "no_such_schema", "unknown schema";
+    NoSuchTransaction, 404, "no_such_transaction", "no such open transaction";
+    NotAcceptable, 406, "not_acceptable", "accept must allow application/json, application/octet-stream or text/plain";
+    NotImplemented, 501, "not_implemented", "only the chunked transfer coding is supported";
+    NotReady, 503, "not_ready", "the broker is not ready; retry shortly";
+    OutcomeUnknown, 504, "outcome_unknown", "the transaction may have committed; repeat the request with an empty body, then resume from the group's committed offsets";
+    RequestHeaderFieldsTooLarge, 431, "request_header_fields_too_large", "request headers exceed the count or size limit";
+    RequestTimeout, 408, "request_timeout", "timed out reading the request body; retry the request";
+    SchemaRegistryFailed, 502, "schema_registry_failed", "the lookup in the schema registry failed";
+    TlsRequired, 403, "tls_required", "the connection is not encrypted";
+    TransactionNotHanging, 409, "transaction_not_hanging", "the transaction is not hanging";
+    TransactionOpen, 416, "transaction_open", "the offset is at or above the last stable offset";
+    UnsupportedMediaType, 415, "unsupported_media_type", "unsupported media type; send JSON as application/json in UTF-8, for example with curl --json";
+    UriTooLong, 414, "uri_too_long", "the path or the query is too long";
+}
 
 /// The `retry-after` value for transient errors, in seconds. One second is the header's resolution
 /// and exceeds the broker's internal retry delays.
@@ -88,20 +107,14 @@ impl Problem {
         Self::rejected(Rejection::InvalidRequest).with_detail(detail)
     }
 
-    /// Converts the problem to an HTTP-specific error. The Kafka error code is unchanged.
-    pub(crate) fn with_kind(
-        mut self,
-        kind: &'static str,
-        status: u16,
-        title: &'static str,
-    ) -> Self {
-        debug_assert!(
-            HTTP_ERROR_TYPES.contains(&kind),
-            "{kind} is missing from HTTP_ERROR_TYPES"
-        );
-        self.kind = kind;
-        self.status = status;
-        self.title = title;
+    /// Creates a problem for a request that is invalid in a way that is specific to HTTP.
+    pub(super) fn http(error: HttpError) -> Self {
+        Self::rejected(Rejection::InvalidRequest).with_kind(error)
+    }
+
+    /// Converts the problem to an HTTP-specific error. The Kafka error code and the retry class are unchanged.
+    pub(super) fn with_kind(mut self, error: HttpError) -> Self {
+        (self.status, self.kind, self.title) = error.describe();
         self
     }
 

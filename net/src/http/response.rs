@@ -5,7 +5,7 @@ use corelog_api::cluster as api;
 use corelog_engine::rejection::Rejection;
 use serde::Serialize;
 
-use super::problem::Problem;
+use super::problem::{HttpError, Problem};
 
 /// The status, headers and body of a response. The body is fully buffered, so its length is known.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,7 +83,7 @@ pub fn health_response(state: Result<(), &str>) -> HttpResponse {
             },
         ),
         Err(reason) => Problem::rejected(Rejection::CoordinatorLoading)
-            .with_kind("not_ready", 503, "the broker is not ready; retry shortly")
+            .with_kind(HttpError::NotReady)
             .with_detail(reason)
             .into_response(),
     }

@@ -9,11 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
 use corelog_api::{InvalidTarget, ROUTES, Route, RouteSpec, Target, percent_decode_strict};
-use corelog_engine::rejection::Rejection;
 
 use super::head::uri_too_long;
 use super::limits::{PATH_BYTES_MAX, QUERY_BYTES_MAX};
-use super::problem::Problem;
+use super::problem::{HttpError, Problem};
 
 /// The routes that share a path.
 struct Resource {
@@ -99,19 +98,9 @@ impl From<InvalidTarget> for Problem {
 }
 
 fn not_found() -> Problem {
-    Problem::rejected(Rejection::InvalidRequest).with_kind(
-        "no_such_route",
-        404,
-        "unknown path; see docs/http.md for the available endpoints",
-    )
+    Problem::http(HttpError::NoSuchRoute)
 }
 
 fn method_not_allowed(allow: &'static str) -> Problem {
-    Problem::rejected(Rejection::InvalidRequest)
-        .with_kind(
-            "method_not_allowed",
-            405,
-            "method not allowed for this path; see the allow header",
-        )
-        .with_allow(allow)
+    Problem::http(HttpError::MethodNotAllowed).with_allow(allow)
 }

@@ -1,6 +1,6 @@
 //! The errors of `/v1/topics/{topic}/schemas/{schema}`.
 
-use super::problem::Problem;
+use super::problem::{HttpError, Problem};
 use crate::operations::schemas::SchemaError;
 
 /// Converts the error of a lookup of the schema `id`.
@@ -9,18 +9,12 @@ pub fn schema_problem(id: u32, error: SchemaError) -> Problem {
         SchemaError::Rejected(rejection) => rejection.into(),
         SchemaError::NoRegistry => {
             Problem::invalid("the tenant has no schema registry; set schema_registry_url")
-                .with_kind(
-                    "no_schema_registry",
-                    404,
-                    "no schema registry is configured",
-                )
+                .with_kind(HttpError::NoSchemaRegistry)
         }
         SchemaError::NotFound => Problem::invalid(format!("the registry has no schema {id}"))
-            .with_kind("no_such_schema", 404, "unknown schema"),
-        SchemaError::Failed(reason) => Problem::invalid(reason).with_kind(
-            "schema_registry_failed",
-            502,
-            "the lookup in the schema registry failed",
-        ),
+            .with_kind(HttpError::NoSuchSchema),
+        SchemaError::Failed(reason) => {
+            Problem::invalid(reason).with_kind(HttpError::SchemaRegistryFailed)
+        }
     }
 }

@@ -9,7 +9,7 @@ use corelog_engine::rejection::Rejection;
 use super::fetch::{FetchedPartition, retained_ranges};
 use super::head::{OCTET_STREAM, TEXT_PLAIN};
 use super::messages::Message;
-use super::problem::Problem;
+use super::problem::{HttpError, Problem};
 use super::response::HttpResponse;
 
 /// The requested representation of a message.
@@ -55,13 +55,8 @@ impl MessageFormat {
                 best = Some((quality, *format));
             }
         }
-        best.map(|(_, format)| format).ok_or_else(|| {
-            Problem::rejected(Rejection::InvalidRequest).with_kind(
-                "not_acceptable",
-                406,
-                "accept must allow application/json, application/octet-stream or text/plain",
-            )
-        })
+        best.map(|(_, format)| format)
+            .ok_or_else(|| Problem::http(HttpError::NotAcceptable))
     }
 }
 
@@ -110,19 +105,14 @@ fn not_found(offset: Offset, partitions: &[FetchedPartition]) -> Problem {
             Rejection::OffsetOutOfRange(None).into()
         }
         None if let Some(end) = stable_end.filter(|end| offset >= *end) => {
-            let title = "the offset is at or above the last stable offset";
             let detail = format!(
                 "the transaction that starts at offset {end} is still open; retry after it has ended"
             );
             Problem::rejected(Rejection::OffsetOutOfRange(None))
-                .with_kind("transaction_open", 416, title)
+                .with_kind(HttpError::TransactionOpen)
                 .with_detail(detail)
         }
-        None => Problem::rejected(Rejection::InvalidRequest).with_kind(
-            "no_such_message",
-            404,
-            "no message exists at this offset; it may be a transaction marker, aborted or compacted",
-        ),
+        None => Problem::http(HttpError::NoSuchMessage),
     };
     match retained_ranges(partitions) {
         retained if retained.is_empty() => problem,

@@ -16,7 +16,7 @@ use super::enums::ToApi;
 use super::limits::TOPICS_MAX;
 use super::offsets::{CommitRequest, validate_commit};
 use super::page::Listed;
-use super::problem::Problem;
+use super::problem::{HttpError, Problem};
 use super::publish_plan::{Entry, PublishContext, PublishPlan, plan_messages};
 use super::response::HttpResponse;
 use crate::operations::transactions::TransactionOwner;
@@ -137,9 +137,7 @@ pub fn aborted(problem: Problem) -> Problem {
 
 /// The error for a commit that may have taken effect.
 pub fn outcome_unknown(cause: Rejection) -> Problem {
-    let title = "the transaction may have committed; repeat the request with an empty body, then \
-                 resume from the group's committed offsets";
-    let problem = Problem::rejected(cause).with_kind("outcome_unknown", 504, title);
+    let problem = Problem::rejected(cause).with_kind(HttpError::OutcomeUnknown);
     let problem = problem.with_detail(cause.to_string()).without_retry();
     problem.with_extension("outcome", &"unknown")
 }
@@ -151,18 +149,14 @@ pub fn not_hanging(owner: &TransactionOwner) -> Problem {
         None => "you may not describe its transactional id; wait for its timeout, or ask an admin to abort it".into(),
     };
     Problem::rejected(Rejection::InvalidTxnState)
-        .with_kind(
-            "transaction_not_hanging",
-            409,
-            "the transaction is not hanging",
-        )
+        .with_kind(HttpError::TransactionNotHanging)
         .with_detail(detail)
 }
 
 /// The error for an abort in one partition, if no open transaction starts at `offset`.
 pub fn no_open_transaction(offset: Offset) -> Problem {
     Problem::rejected(Rejection::TransactionalIdNotFound)
-        .with_kind("no_such_transaction", 404, "no such open transaction")
+        .with_kind(HttpError::NoSuchTransaction)
         .with_detail(format!("no open transaction starts at offset {offset}"))
 }
 

@@ -28,7 +28,7 @@ use crate::http::limits::{
     MESSAGE_ID_BYTES_MAX, NAME_BYTES_MAX as STRING_BYTES_MAX, PAGE_SIZE_MAX, PARTITIONS_MAX,
     PUBLISH_MESSAGES_MAX, RECEIPTS_MAX, TOPICS_MAX,
 };
-use crate::http::problem::{HTTP_ERROR_TYPES, RetainedRange};
+use crate::http::problem::{HttpError, RetainedRange};
 use crate::http::redrives::RATE_MAX;
 
 thread_local! {
@@ -76,7 +76,7 @@ fn definition(name: &str) -> Value {
         "LeaseDuration" => integer(*LEASE_MS.start(), *LEASE_MS.end()),
         "Receipts" => array(json!({ "type": "string" }), 1, RECEIPTS_MAX),
         "Uint64" => integer(0, u64::MAX),
-        "ProblemType" => choice(&[&rejection_labels(), HTTP_ERROR_TYPES].concat()),
+        "ProblemType" => choice(&[rejection_labels(), http_error_labels()].concat()),
         "ItemProblemType" => choice(&rejection_labels()),
         "TopicSettings" => settings(|setting| Some(setting_value(setting))),
         "TopicSettingChanges" => settings(|setting| Some(nullable(setting_value(setting)))),
@@ -414,6 +414,13 @@ fn array(items: Value, min: usize, max: usize) -> Value {
 
 fn nullable(schema: Value) -> Value {
     json!({ "anyOf": [schema, { "type": "null" }] })
+}
+
+fn http_error_labels() -> Vec<&'static str> {
+    let errors = HttpError::ALL.iter();
+    errors
+        .map(|&error| crate::http::Problem::http(error).kind())
+        .collect()
 }
 
 fn rejection_labels() -> Vec<&'static str> {
