@@ -71,6 +71,7 @@ pub struct Group<'a> {
     pub protocol_type: Cow<'a, str>,
     pub protocol: Cow<'a, str>,
     pub members: Vec<Member<'a>>,
+    /// The sum over the partitions. Null, like the other figures of the lag, if a partition has an error.
     #[cfg_attr(feature = "openapi", schema(required))]
     pub lag_records: Option<u64>,
     #[cfg_attr(feature = "openapi", schema(required))]
@@ -83,6 +84,7 @@ pub struct Group<'a> {
     /// Records per second by which the lag shrinks. Negative if it grows.
     #[cfg_attr(feature = "openapi", schema(required))]
     pub net_records_per_s: Option<f64>,
+    /// The lag without paused keys, divided by the net rate. Null unless the lag is zero or shrinks.
     #[cfg_attr(feature = "openapi", schema(required))]
     pub catch_up_ms: Option<u64>,
     pub partitions: Vec<PartitionLag<'a>>,
@@ -134,9 +136,12 @@ pub struct Lag {
     pub log_start_offset: u64,
     pub high_watermark: u64,
     pub lag_records: u64,
+    /// An estimate from the average size of a record.
     pub lag_bytes: u64,
+    /// The age of the oldest unprocessed record, by its timestamp. Null if it is unknown.
     #[cfg_attr(feature = "openapi", schema(required))]
     pub lag_ms: Option<u64>,
+    /// Records that retention deleted before the group had committed them.
     pub expired_records: u64,
 }
 
@@ -195,14 +200,17 @@ pub struct WithheldPartition {
 pub struct JoinRequest {
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<schema::TopicName>))]
     pub topics: Vec<String>,
+    /// The member's lease; the group's `consumer.session.timeout.ms` by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::SessionTimeout>))]
     pub session_timeout_ms: Option<u32>,
+    /// How long a rebalance waits for the member; the session timeout by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::SessionTimeout>))]
     pub rebalance_timeout_ms: Option<u32>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member_id: Option<String>,
+    /// Makes the member static, so that it keeps its partitions if it restarts within its lease.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(min_length = 1))]
     pub instance_id: Option<String>,

@@ -34,19 +34,24 @@ pub struct FetchRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<schema::TopicName>>))]
     pub topics: Option<Vec<String>>,
+    /// 500 by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_messages: Option<u32>,
+    /// Limits the keys, payloads and headers; 1 MiB by default. The first message may exceed it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_bytes: Option<usize>,
+    /// How long to wait for a message; 0 by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_wait_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<FetchFrom>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub isolation: Option<Isolation>,
+    /// Leases the messages for this long, which makes the group a share group.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::LeaseDuration>))]
     pub lease_ms: Option<u64>,
+    /// Identifies a process that holds the messages of several fetches, so that its crash is blamed on the right message.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(min_length = 1))]
     pub worker_id: Option<String>,
@@ -55,6 +60,7 @@ pub struct FetchRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub max_run_length: Option<u32>,
+    /// Offsets to read from in place of the committed ones.
     #[serde(default)]
     pub positions: Vec<Position>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -291,8 +297,11 @@ pub enum MessageTransaction {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Delivery {
+    /// Settles this delivery, on any broker.
     pub receipt: String,
+    /// The number of the delivery, from 1.
     pub attempt: u32,
+    /// The Unix time of the first delivery.
     pub first_seen_ms: u64,
     pub last_error: Option<LastError>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -51,10 +51,13 @@ pub struct AckRequest {
 pub struct NackRequest {
     #[cfg_attr(feature = "openapi", schema(value_type = schema::Receipts))]
     pub receipts: Vec<String>,
+    /// `transient` by default. A `permanent` failure is dead-lettered without a retry.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error_class: Option<NackClass>,
+    /// Truncated to 1,024 bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// The time until the retry, in place of the backoff.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay_ms: Option<u64>,
 }
@@ -159,11 +162,14 @@ pub struct PausedKey {
     #[cfg_attr(feature = "openapi", schema(required, value_type = Option<ErrorClass>))]
     pub error_class: Option<Open<ErrorClass>>,
     pub error: String,
+    /// The number of messages that wait behind this one.
     pub waiting: u64,
     /// For a gap, the number of messages that were deleted before the group had a copy.
     pub lost: u64,
+    /// When the message is delivered next. Null once it is dead-lettered.
     #[cfg_attr(feature = "openapi", schema(required))]
     pub retry_at_ms: Option<u64>,
+    /// For a key that is held in an added partition, its oldest unfinished message in the earlier partition.
     #[cfg_attr(feature = "openapi", schema(required))]
     pub waits_for: Option<SourcePosition>,
 }

@@ -46,6 +46,7 @@ pub struct TransactionRequest<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(maximum = 32767))]
     pub producer_epoch: Option<u16>,
+    /// When the transaction is aborted if the broker that serves the request fails; 60,000 by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u32>,
 }

@@ -39,9 +39,14 @@ pub struct ShareArguments {
     /// Use --group as a share group, which leases, retries and dead-letters single messages.
     #[arg(long, requires = "group", conflicts_with = "partition")]
     pub share: bool,
-    /// Run this shell command for each message, with the value on standard input and the metadata in
-    /// CORELOG_* variables. Exit status 0 acknowledges the message, 65 dead-letters it, 75 hands it back
+    /// Run this shell command for each message, with the value on standard input.
+    /// Exit status 0 acknowledges the message, 65 dead-letters it, 75 hands it back
     /// without using an attempt, and any other status retries it.
+    ///
+    /// The command gets CORELOG_GROUP, CORELOG_TOPIC, CORELOG_PARTITION, CORELOG_OFFSET, CORELOG_KEY, CORELOG_MESSAGE_ID,
+    /// CORELOG_TIMESTAMP_MS, CORELOG_ATTEMPT (from 1), CORELOG_FIRST_SEEN_MS, CORELOG_LAST_ERROR and, with
+    /// corelog.order=version, CORELOG_MESSAGE_VERSION. The end of its standard error becomes the error text. It is killed
+    /// if the lease is lost.
     #[arg(long, value_name = "COMMAND", requires = "share", value_parser = NonEmptyStringValueParser::new())]
     #[arg(conflicts_with_all = ["format", "print_key", "key_delimiter"])]
     exec: Option<String>,

@@ -94,7 +94,7 @@ impl Snapshot {
         });
         out.gauges(
             "corelog_drive_state",
-            "1 for the current state of the drive",
+            "1 for the first of `failed`, `stalled`, `full`, `low`, `draining` and `online` that applies",
             states,
         )?;
         out.counters(

@@ -71,7 +71,7 @@ impl Snapshot {
         }
         out.counters(
             "corelog_request_errors",
-            "Requests rejected by the core, by the error label returned to clients",
+            "Requests rejected by the core, by error type, including those that brokers send to each other and retry",
             summed,
         )?;
         let suspects = PartitionerConflict::SUSPECTS.iter().enumerate();

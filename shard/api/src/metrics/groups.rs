@@ -115,7 +115,7 @@ impl Snapshot {
         )?;
         gauge(
             "corelog_group_catch_up_seconds",
-            "Time until the lag without paused keys is zero at the current net rate",
+            "Time until the lag without paused keys is zero at the current net rate; absent unless it shrinks",
             |metrics| {
                 let time_ms =
                     catch_up_ms(metrics.records, metrics.paused_records, metrics.net_rate);
@@ -153,12 +153,12 @@ impl Snapshot {
         )?;
         out.gauges(
             "corelog_share_messages",
-            "Messages of a share group, by state",
+            "Messages of a share group that are `leased`, `retrying`, `delayed` or `dead_letter_pending`",
             self.share_samples("state", &STATES, |share| &share.states),
         )?;
         out.counters(
             "corelog_share_events",
-            "Deliveries and their outcomes",
+            "Deliveries and their outcomes, such as `acked`, `dead_lettered` or `expired` (removed before they were finished); survives restarts",
             self.share_samples("event", &EVENTS, |share| &share.events),
         )?;
         out.gauges(

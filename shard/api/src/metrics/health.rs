@@ -78,7 +78,7 @@ impl HealthMetrics {
         let vitals = self.view.vitals.as_ref();
         out.gauges(
             "corelog_broker_sick",
-            "1 if this broker is demoted or its disk hangs",
+            "1 if this broker is demoted or its disk hangs, for `hung_disk`, `slow_disk`, `stalled_core` or `lossy_network`",
             [(
                 vec![(
                     "cause",

@@ -18,7 +18,7 @@ const COUNTERS: [Counter; 5] = [
     ),
     (
         "corelog_journal_writes",
-        "Durable writes that combine those appends",
+        "Durable writes of the journal, each of which combines small appends",
         |counters| counters.writes,
     ),
     (
@@ -54,7 +54,7 @@ impl Snapshot {
         )?;
         out.counters(
             "corelog_disk_written_bytes",
-            "Bytes of those writes, including padding and zeros",
+            "Bytes written to segments, journals and state files, including padding and zeros",
             self.by_core(|core| core.io_totals.disk_bytes),
         )?;
         out.counters(

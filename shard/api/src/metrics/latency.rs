@@ -81,7 +81,7 @@ impl LatencyMetrics {
         let stages = sum.publish.stages();
         out.latencies(
             "corelog_publish_stage_duration_seconds",
-            "Time that publish requests spent in the stage",
+            "Time that publish requests spent in the stage: `queue`, `collection`, `disk` or `replication`",
             stages.map(|(stage, times)| (vec![("stage", stage.to_owned())], times)),
         )?;
         let by_tenant = || {
@@ -90,7 +90,7 @@ impl LatencyMetrics {
         };
         out.latencies(
             "corelog_tenant_publish_duration_seconds",
-            "Time from the arrival of the tenant's publish requests to their acknowledgment",
+            "Time from the arrival of a publish request to its acknowledgment, for the 100 busiest tenants",
             by_tenant().map(|(tenant, latency)| (vec![tenant], &latency.total)),
         )?;
         out.counters(

@@ -135,7 +135,7 @@ impl Snapshot {
         )?;
         out.counters(
             "corelog_http_errors",
-            "HTTP error responses, by problem type",
+            "HTTP error responses, by error type, without the failed items of successful responses",
             self.counter_samples(|counter| match counter {
                 Counter::HttpError(error_type) => Some(vec![label("type", error_type)]),
                 _ => None,
@@ -193,7 +193,7 @@ impl Snapshot {
         )?;
         out.counters(
             "corelog_admission_rejections",
-            "Requests rejected before they reached the engine",
+            "Requests rejected before they were processed, such as for `unauthorized`, `disk_level` (low or full disk), `core_queue_full` or `above_budget` (larger than the memory budget)",
             self.counter_samples(|counter| match counter {
                 Counter::Rejected(reason) => Some(vec![label("reason", reason.label())]),
                 _ => None,

@@ -124,7 +124,7 @@ impl Snapshot {
         };
         out.counters(
             "corelog_remote_read_failures",
-            "Reads of the remote tier that failed",
+            "Failed reads of the remote tier: the store was `unavailable`, or an object was `lost` (missing or corrupt)",
             [
                 failures("unavailable", |counters| counters.reads_unavailable),
                 failures("lost", |counters| counters.reads_lost),

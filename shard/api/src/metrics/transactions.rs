@@ -48,7 +48,7 @@ const COUNTERS: [EngineCounter; 8] = [
     ),
     (
         "corelog_transaction_duplicate_markers",
-        "Markers that those partitions already had",
+        "Transaction markers that a partition already had",
         |counters| counters.duplicate_markers,
     ),
 ];
@@ -69,7 +69,7 @@ impl Snapshot {
         )?;
         out.gauges(
             "corelog_oldest_open_transaction_seconds",
-            "Time since the start of the oldest such transaction",
+            "Age of the oldest transaction that is open or awaits markers",
             self.by_core(|core| core.oldest_transaction_ms / 1_000),
         )
     }
