@@ -44,7 +44,7 @@ enum Command {
     Dev(command::broker::DevArguments),
     /// Start a broker configured by a file, environment variables and flags.
     Serve(command::broker::ServeArguments),
-    /// Create, list, describe and delete topics.
+    /// Create, list, describe, alter and delete topics.
     #[command(subcommand)]
     Topic(command::topic::TopicCommand),
     /// List the topics, like `corelog topic list`.
@@ -185,6 +185,9 @@ fn run(command: Command, output: &Output) -> Result<(), Failure> {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
 
+    use corelog_cli::definition::leaves;
+    use corelog_harness::reference::{assert_generated, code, table};
+
     use super::*;
 
     #[test]
@@ -193,12 +196,23 @@ mod tests {
     }
 
     #[test]
-    fn documented_commands_parse() {
+    fn reference_lists_the_commands() {
+        let commands = leaves(&definition()).into_iter();
+        let rows =
+            commands.map(|(path, leaf)| [code(&path), leaf.get_about().unwrap().to_string()]);
+        assert_generated(
+            "docs/cli.md",
+            "commands",
+            &table(["Command", "Purpose"], rows),
+        );
+    }
+
+    #[test]
+    fn valid_arguments_parse() {
         for line in [
             "corelog dev --data-dir d --cores 2 --kafka-port 0 --http-port 0 --json",
             "corelog serve --config f.toml",
             "corelog serve --print-settings",
-            "corelog serve --print-settings=markdown",
             "corelog topic create t --partitions 3 --config retention.ms=1s",
             "corelog topic list --bootstrap h:1",
             "corelog topic describe t --json",

@@ -21,7 +21,7 @@ use super::dev_security::{DevSecurity, reject_secured};
 use super::zones;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::settings::reference::{ReferenceFormat, reference};
+use crate::settings::reference::{as_toml, reference};
 use crate::settings::{self, SettingFlags, next_start, to_failure};
 use crate::signals::stop_on_signal;
 use crate::units::parse_zones;
@@ -151,10 +151,9 @@ pub struct ServeArguments {
     /// TOML configuration file. Without one, only flags, environment variables and defaults apply.
     #[arg(long, env = "CORELOG_CONFIG")]
     config: Option<PathBuf>,
-    /// Print all settings with their defaults and descriptions, as TOML or Markdown, and exit.
-    #[arg(long, value_enum, value_name = "AS", num_args = 0..=1, require_equals = true,
-          default_missing_value = "toml")]
-    print_settings: Option<ReferenceFormat>,
+    /// Print all settings with their defaults and descriptions, as TOML, and exit.
+    #[arg(long)]
+    print_settings: bool,
     /// Stop when standard input closes. For brokers that run as child processes.
     #[arg(long, hide = true)]
     stop_on_stdin_close: bool,
@@ -266,8 +265,8 @@ fn dev_defaults(
 
 /// Runs a broker from its configuration.
 pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> {
-    if let Some(format) = arguments.print_settings {
-        return print_settings(format, output);
+    if arguments.print_settings {
+        return print_settings(output);
     }
     stderr::start_queue()?;
     let settings = settings::load(
@@ -308,15 +307,15 @@ fn report_calibrated_settings(settings: &Settings, output: &Output) {
     }
 }
 
-/// Prints the settings reference as a document or as one JSON object per setting.
-fn print_settings(format: ReferenceFormat, output: &Output) -> Result<(), Failure> {
+/// Prints the settings reference as a configuration file or as one JSON object per setting.
+fn print_settings(output: &Output) -> Result<(), Failure> {
     let rows = reference();
     if output.is_json() {
         return rows
             .iter()
             .try_for_each(|row| output.result(row, |_| String::new()));
     }
-    output.result(&rows, |rows| format.render(rows).trim_end().to_owned())
+    output.result(&rows, |rows| as_toml(rows).trim_end().to_owned())
 }
 
 /// Runs a broker until a signal requests shutdown.

@@ -8,8 +8,7 @@ use super::source::{SourceFile, has_word};
 
 /// Alert rules, their tests and the dashboard.
 const MONITORING_DIRECTORY: &str = "docs/monitoring/";
-/// The metrics reference. A test in `corelog-service` compares it with the metrics that a broker
-/// exports.
+/// The metrics reference. A test in `corelog-service` generates it.
 const REFERENCE: &str = "docs/metrics.md";
 /// Also the references of the canary and the mirror, which have tests of their own.
 const REFERENCES: [&str; 3] = [REFERENCE, "docs/canary.md", "docs/mirror.md"];

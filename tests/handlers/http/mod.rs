@@ -3,6 +3,7 @@
 mod console;
 mod errors;
 mod forwarding;
+mod guide;
 mod long_polls;
 mod topics;
 mod transactions;

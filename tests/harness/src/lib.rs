@@ -14,6 +14,7 @@ pub mod network;
 pub mod object_store;
 pub mod package_index;
 pub mod power_cut;
+pub mod reference;
 pub mod scratch;
 pub mod threads;
 pub mod wait;

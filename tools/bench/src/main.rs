@@ -70,26 +70,14 @@ mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
 
     use clap::Args;
+    use corelog_cli::definition::leaves;
+    use corelog_harness::reference::{assert_generated, code, table};
 
     use super::*;
 
     #[test]
     fn command_line_definition_is_consistent() {
         definition().debug_assert();
-    }
-
-    /// The visible commands without subcommands, each with its path.
-    fn leaves(command: &clap::Command) -> Vec<(String, clap::Command)> {
-        if !command.has_subcommands() {
-            return vec![(command.get_name().to_owned(), command.clone())];
-        }
-        let children = command
-            .get_subcommands()
-            .filter(|child| !child.is_hide_set());
-        children
-            .flat_map(leaves)
-            .map(|(path, leaf)| (format!("{} {path}", command.get_name()), leaf))
-            .collect()
     }
 
     #[test]
@@ -120,7 +108,24 @@ mod tests {
     }
 
     #[test]
-    fn documented_commands_parse() {
+    fn reference_lists_the_benchmarks() {
+        let root = definition();
+        let commands = leaves(root.find_subcommand("bench").unwrap()).into_iter();
+        let rows = commands.map(|(path, leaf)| {
+            [
+                code(&format!("corelog {path}")),
+                leaf.get_about().unwrap().to_string(),
+            ]
+        });
+        assert_generated(
+            "docs/cli.md",
+            "benchmarks",
+            &table(["Command", "Purpose"], rows),
+        );
+    }
+
+    #[test]
+    fn valid_arguments_parse() {
         for line in [
             "corelog bench publish --bootstrap h:1 --topic t --partitions 4 --producers 2 \
              --record-bytes 100 --batch-bytes 1000 --in-flight 4 --linger 1ms --keys 10 --rate max \

@@ -58,6 +58,20 @@ impl Definition {
     }
 }
 
+/// The visible commands without subcommands, each with its path from `command`, such as `corelog topic list`.
+pub fn leaves(command: &Command) -> Vec<(String, Command)> {
+    if !command.has_subcommands() {
+        return vec![(command.get_name().to_owned(), command.clone())];
+    }
+    let children = command
+        .get_subcommands()
+        .filter(|child| !child.is_hide_set());
+    children
+        .flat_map(leaves)
+        .map(|(path, leaf)| (format!("{} {path}", command.get_name()), leaf))
+        .collect()
+}
+
 #[derive(Debug, Serialize, Deserialize)]
 enum Action {
     Flag,

@@ -7,7 +7,7 @@ use crate::controller::{TopicChange, TopicDefaults, change_topic, delete_topic};
 use crate::ids::TopicId;
 use crate::log::LogSettings;
 use crate::metadata::{
-    ApplyError, GroupConfig, Image, ListEdit, MetadataRecord, Partitioner, Setting, TopicSettings,
+    ApplyError, Image, ListEdit, MetadataRecord, Partitioner, Setting, TopicSettings,
 };
 use crate::partition::log_settings;
 
@@ -161,21 +161,6 @@ fn empty_cleanup_policy_disables_retention() {
     let (settings, _) = TopicSettings::default().with_configs(&configs).unwrap();
     let log = log_settings(&settings, false, &LogSettings::default());
     assert_eq!((log.retention_ms, log.retention_bytes), (None, None));
-}
-
-#[test]
-fn documentation_lists_every_setting() {
-    let page = include_str!("../../../../docs/topics.md");
-    let defaults =
-        crate::controller::TopicDefaults::default().with_config(&super::image_with_broker(1));
-    let topic = defaults.topic.describe(Partitioner::Murmur2);
-    for setting in topic.into_iter().chain(GroupConfig::default().describe()) {
-        let row = format!(
-            "| `{}` | {} | {} |",
-            setting.name, setting.value, setting.documentation
-        );
-        assert!(page.contains(&row), "docs/topics.md lacks {row}");
-    }
 }
 
 #[test]

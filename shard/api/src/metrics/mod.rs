@@ -1,4 +1,4 @@
-//! `/metrics` in the OpenMetrics text format. `docs/metrics.md` describes each metric.
+//! `/metrics` in the OpenMetrics text format. A test generates `docs/metrics.md` from the help texts.
 //!
 //! Invariants:
 //! 1. Names begin with `corelog_` and end with their unit; counters end with `_total`.
@@ -145,7 +145,7 @@ pub(crate) async fn metrics(context: &RequestContext) -> Result<HttpResponse, Pr
     Ok(metrics_response(Bytes::from(text)))
 }
 
-fn encode_snapshot(snapshot: Snapshot) -> Result<String, fmt::Error> {
+fn encode_snapshot(snapshot: impl Collector) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(snapshot));
     let mut text = String::new();
@@ -163,34 +163,65 @@ fn resident_bytes() -> Option<u64> {
     Some(kib * 1_024)
 }
 
+/// Writes some metrics of a snapshot.
+type Encode = fn(&Snapshot, &mut Exposition<'_>) -> fmt::Result;
+
+/// All metrics, under their headings in `docs/metrics.md`.
+const SECTIONS: &[(&str, &[Encode])] = &[
+    ("Broker", &[Snapshot::process]),
+    (
+        "Cluster",
+        &[Snapshot::cluster, |snapshot, out| {
+            snapshot.health.encode(out)
+        }],
+    ),
+    (
+        "Publishing and fetching",
+        &[Snapshot::publishes, Snapshot::reads, |snapshot, out| {
+            snapshot.latency.encode(snapshot.cores_expected, out)
+        }],
+    ),
+    ("Groups", &[Snapshot::groups]),
+    ("Transactions", &[Snapshot::transactions]),
+    (
+        "Requests and errors",
+        &[
+            Snapshot::protocols,
+            Snapshot::faults,
+            Snapshot::control_faults,
+        ],
+    ),
+    ("Authentication", &[Snapshot::authentication]),
+    (
+        "Handshakes and certificates",
+        &[Snapshot::handshakes, Snapshot::certificates],
+    ),
+    ("Memory and disk", &[Snapshot::resources]),
+    ("Drives", &[Snapshot::drive_space, Snapshot::drive_activity]),
+    ("Journal", &[Snapshot::journal]),
+    ("Compaction", &[Snapshot::compaction]),
+    (
+        "Object store",
+        &[Snapshot::store_requests, Snapshot::tiering],
+    ),
+    (
+        "Tenants",
+        &[
+            |snapshot, out| snapshot.tenants.encode(out),
+            |snapshot, out| snapshot.scheduling.encode(out),
+        ],
+    ),
+    (
+        "Topics and partitions",
+        &[Snapshot::omissions, Snapshot::logs],
+    ),
+];
+
 impl Collector for Snapshot {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut out = Exposition { encoder };
-        self.process(&mut out)?;
-        self.publishes(&mut out)?;
-        self.reads(&mut out)?;
-        self.latency.encode(self.cores_expected, &mut out)?;
-        self.scheduling.encode(&mut out)?;
-        self.groups(&mut out)?;
-        self.transactions(&mut out)?;
-        self.faults(&mut out)?;
-        self.control_faults(&mut out)?;
-        self.handshakes(&mut out)?;
-        self.certificates(&mut out)?;
-        self.authentication(&mut out)?;
-        self.protocols(&mut out)?;
-        self.resources(&mut out)?;
-        self.drive_space(&mut out)?;
-        self.drive_activity(&mut out)?;
-        self.journal(&mut out)?;
-        self.compaction(&mut out)?;
-        self.store_requests(&mut out)?;
-        self.tiering(&mut out)?;
-        self.cluster(&mut out)?;
-        self.health.encode(&mut out)?;
-        self.tenants.encode(&mut out)?;
-        self.omissions(&mut out)?;
-        self.logs(&mut out)
+        let mut parts = SECTIONS.iter().flat_map(|(_, parts)| *parts);
+        parts.try_for_each(|encode| encode(self, &mut out))
     }
 }
 
@@ -236,7 +267,7 @@ impl Snapshot {
         });
         out.gauges(
             "corelog_io_backend_info",
-            "The I/O backend of the core; always 1",
+            "The I/O backend of the core, `io_uring` or `epoll`; always 1",
             backends,
         )?;
         out.gauges(
@@ -267,7 +298,7 @@ impl Snapshot {
         )?;
         out.counters(
             "corelog_core_busy_microseconds",
-            "CPU time of the core's thread",
+            "CPU time of the core's thread, including busy polling",
             self.by_core(|core| core.busy_us),
         )?;
         out.gauges(
@@ -349,7 +380,7 @@ impl Snapshot {
         });
         out.gauges(
             "corelog_disk_level",
-            "1 for the current disk space level, 0 for the others",
+            "1 for the current level of the best drive: `normal`, `low` (gets no new replicas) or `full` (rejects publishes)",
             levels,
         )
     }

@@ -1,4 +1,7 @@
-use std::collections::{BTreeSet, HashMap};
+#[path = "../../../../tests/harness/src/reference.rs"]
+mod regions;
+
+use std::collections::HashMap;
 
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::disk_space::SpaceReport;
@@ -12,6 +15,7 @@ use corelog_engine::request::PartitionDescription;
 use corelog_engine::tenant::Quota;
 use corelog_net::operations::payloads::Direction;
 
+use self::regions::{assert_generated, code, table};
 use super::group_lags::{CommittedOffset, GroupMetrics};
 use super::logs::{PartitionMetrics, TopicTotals};
 use super::tenants::TenantLimits;
@@ -19,8 +23,6 @@ use super::*;
 use crate::counters::{AdmissionRejection, CloseReason, Counter, CounterValues, PastEndOutcome};
 use crate::latency::{Latencies, Sample, Selection};
 use crate::mesh::ReplicaActivity;
-
-const REFERENCE: &str = include_str!("../../../../docs/metrics.md");
 
 fn latency() -> LatencyMetrics {
     let sample = Sample {
@@ -130,6 +132,7 @@ fn snapshot() -> Snapshot {
         compaction: None,
         last_stable_offset: None,
     };
+    let tenant = || ("tenant", String::from("t"));
     let topic = || ("topic", String::from("a\"b"));
     let mut view = ClusterView::default();
     view.controller = Some(BrokerId(2));
@@ -170,10 +173,10 @@ fn snapshot() -> Snapshot {
         scheduling: SchedulingMetrics(vec![Default::default()]),
         logs: LogMetrics {
             partitions: vec![(
-                vec![topic(), ("partition", String::from("0"))],
+                vec![tenant(), topic(), ("partition", String::from("0"))],
                 PartitionMetrics { log, activity },
             )],
-            topics: vec![(vec![topic()], TopicTotals::default())],
+            topics: vec![(vec![tenant(), topic()], TopicTotals::default())],
             omitted_partitions: 11,
             omitted_topics: 0,
         },
@@ -255,10 +258,10 @@ fn counters_gauges_and_labels_are_exposed() {
         "corelog_disk_level{level=\"low\"} 1",
         "corelog_disk_level{level=\"full\"} 0",
         "corelog_connections{core=\"0\",protocol=\"http\"} 2",
-        "corelog_partition_high_watermark{topic=\"a\\\"b\",partition=\"0\"} 30",
-        "corelog_partition_published_records_total{topic=\"a\\\"b\",partition=\"0\"} 20",
-        "corelog_partition_published_bytes_total{topic=\"a\\\"b\",partition=\"0\"} 3000",
-        "corelog_partition_follower_lag_records{topic=\"a\\\"b\",partition=\"0\"} 8",
+        "corelog_partition_high_watermark{tenant=\"t\",topic=\"a\\\"b\",partition=\"0\"} 30",
+        "corelog_partition_published_records_total{tenant=\"t\",topic=\"a\\\"b\",partition=\"0\"} 20",
+        "corelog_partition_published_bytes_total{tenant=\"t\",topic=\"a\\\"b\",partition=\"0\"} 3000",
+        "corelog_partition_follower_lag_records{tenant=\"t\",topic=\"a\\\"b\",partition=\"0\"} 8",
         "corelog_group_committed_offset{tenant=\"t\",group=\"g\",topic=\"a\\\"b\",partition=\"2\"} 21",
         "corelog_metrics_omitted{kind=\"partition\"} 11",
         "corelog_group_lag_records{tenant=\"t\",group=\"g\",topic=\"a\\\"b\"} 9",
@@ -296,29 +299,53 @@ fn partitions_that_need_attention_precede_busy_and_idle_ones() {
     assert!(busy.priority() < lagging.priority().min(blocked.priority()));
 }
 
+/// The metrics of one of the [`SECTIONS`].
+#[derive(Debug)]
+struct Section(&'static [Encode]);
+
+impl Collector for Section {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let snapshot = snapshot();
+        let mut out = Exposition { encoder };
+        self.0
+            .iter()
+            .try_for_each(|encode| encode(&snapshot, &mut out))
+    }
+}
+
+/// Describes a metric family, given the text that follows its `# HELP`. The labels are those of its first sample.
+fn reference_row(family: &str) -> [String; 4] {
+    let mut lines = family.lines();
+    let (name, help) = lines.next().unwrap().split_once(' ').unwrap();
+    let (_, kind) = lines.next().unwrap().rsplit_once(' ').unwrap();
+    let sample = lines.find(|line| line.starts_with(name));
+    let sample = sample.unwrap_or_else(|| panic!("`snapshot` needs a sample of {name}"));
+    let pairs = sample
+        .split(['{', ','])
+        .filter_map(|pair| pair.split_once('='));
+    let labels = Vec::from_iter(pairs.map(|(label, _)| code(label)));
+    let suffix = if kind == "counter" { "_total" } else { "" };
+    [
+        code(&format!("{name}{suffix}")),
+        kind.into(),
+        labels.join(", "),
+        help.into(),
+    ]
+}
+
 #[test]
-fn exposed_metrics_match_documentation() {
-    let text = exposed();
-    let metric_name = |line: &str| {
-        let name = line.split(['{', ' ']).next().unwrap_or("");
-        // Strip the `_sum`, `_count` and `_bucket` suffixes of histograms.
-        let end = name.find("_seconds_").map(|at| at + "_seconds".len());
-        name[..end.unwrap_or(name.len())].to_owned()
-    };
-    let exposed: BTreeSet<String> = text
-        .lines()
-        .filter(|line| !line.starts_with('#'))
-        .map(metric_name)
-        .collect();
-    let rows = REFERENCE
-        .lines()
-        .filter(|line| line.starts_with("| `corelog_"));
-    let cells = rows.filter_map(|line| line.split('|').nth(1));
-    let documented: BTreeSet<String> = cells
-        .flat_map(|cell| cell.split('`').skip(1).step_by(2))
-        .map(str::to_owned)
-        .collect();
-    assert_eq!(exposed, documented);
+fn reference_lists_the_metrics() {
+    let sections = SECTIONS.iter().map(|&(heading, parts)| {
+        let text = encode_snapshot(Section(parts)).unwrap();
+        let rows = text.split("# HELP ").skip(1).map(reference_row);
+        let header = ["Metric", "Type", "Labels", "Meaning"];
+        format!("## {heading}\n\n{}", table(header, rows))
+    });
+    assert_generated(
+        "docs/metrics.md",
+        "metrics",
+        &Vec::from_iter(sections).join("\n"),
+    );
 }
 
 #[test]
