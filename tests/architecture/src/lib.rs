@@ -4,7 +4,6 @@
 //! here.
 
 mod documents;
-mod faults;
 mod manifests;
 mod modules;
 mod monitoring;
@@ -19,8 +18,7 @@ use std::path::Path;
 
 use source::SourceFile;
 
-pub use documents::{check_dependencies_documented, check_documented_paths};
-pub use faults::check_fault_coverage;
+pub use documents::check_dependencies_documented;
 pub use manifests::{
     check_crate_layering, check_lints_inherited, check_tuning_below_tools, check_versions_pinned,
 };

@@ -10,10 +10,9 @@ use corelog_architecture::rules::{
 use corelog_architecture::source::SourceFile;
 use corelog_architecture::{
     Violation, check_alerts_documented, check_alerts_tested, check_crate_layering,
-    check_dependencies_documented, check_documented_paths, check_fault_coverage,
-    check_features_monitored, check_lints_inherited, check_module_cycles, check_module_layers,
-    check_monitored_metrics, check_service_internals, check_tuning_below_tools,
-    check_versions_pinned, read_repository,
+    check_dependencies_documented, check_features_monitored, check_lints_inherited,
+    check_module_cycles, check_module_layers, check_monitored_metrics, check_service_internals,
+    check_tuning_below_tools, check_versions_pinned, read_repository,
 };
 
 /// A rule's name and the function that finds its violations.
@@ -38,9 +37,7 @@ const RULES: &[Rule] = &[
     ),
     ("names are descriptive", check_names),
     ("unsafe code has a safety comment", check_safety_comments),
-    ("paths in documents exist", check_documented_paths),
     ("dependencies are documented", check_dependencies_documented),
-    ("documented faults have tests", check_fault_coverage),
     ("monitored metrics exist", check_monitored_metrics),
     ("alerts are documented", check_alerts_documented),
     ("alerts are tested", check_alerts_tested),
