@@ -1,4 +1,4 @@
-//! Tests the entries of `docs/faults.md` that a client causes on a single broker.
+//! Bugs known from similar systems that a client can cause on a single broker.
 
 use bytes::Bytes;
 use corelog_batch::Codec;

@@ -1,4 +1,4 @@
-//! Tests the entries of `docs/faults.md` that a client of a single broker can observe.
+//! Bugs known from similar systems that a client of a single broker can observe.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

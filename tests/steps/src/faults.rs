@@ -1,4 +1,4 @@
-//! Steps of the tests of `docs/faults.md` on a single broker.
+//! Steps that `tests/handlers/faults.rs` and `tests/system/faults.rs` share.
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec};

@@ -1,4 +1,4 @@
-//! The failure modes in the section "Tiered storage" of `docs/faults.md`.
+//! Tiered storage during crashes, outages of the store, and damage to its objects.
 
 use std::collections::BTreeSet;
 use std::fs;

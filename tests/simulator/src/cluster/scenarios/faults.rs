@@ -1,4 +1,4 @@
-//! Replication bugs known from similar systems, as listed under "Replication" in `docs/faults.md`.
+//! Replication bugs known from similar systems.
 
 use corelog_engine::controller::AdminCommand;
 use corelog_engine::ids::BrokerId;

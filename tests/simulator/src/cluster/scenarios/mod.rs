@@ -1,5 +1,5 @@
-//! Scripted runs. They cover the "Replication" table in `docs/faults.md`, the schedules in
-//! `docs/replication.md`, protocol mutations that random runs miss, manual recovery, and precisely
+//! Scripted runs. They cover bugs known from similar systems, difficult schedules of the replication
+//! protocol, mutations that random runs miss, manual recovery, and precisely
 //! timed disk faults.
 //!
 //! Scenarios check the same invariants as random runs and end with a liveness phase.
