@@ -217,7 +217,7 @@ impl Receiver {
         require!(
             agrees,
             "the metadata logs have diverged: the leader's entry {entry} contradicts the log committed here up to \
-             {committed}; see docs/operations.md"
+             {committed}; see docs/recovery.md"
         );
         Ok(())
     }

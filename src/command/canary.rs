@@ -117,7 +117,7 @@ fn check_verdict(summary: &Summary, allow_uncovered: bool) -> Result<(), Failure
         Verdict::Uncovered if allow_uncovered => return Ok(()),
         Verdict::Violated => {
             return Err(Failure::new(format!(
-                "found {}; see the canary's alerts in docs/operations.md",
+                "found {}; see the canary's alerts in docs/runbooks.md",
                 counted(summary.violations, "violation")
             )));
         }

@@ -31,7 +31,7 @@ fn log_report(report: &Report) {
         Report::LogStopped(partition, reason) => {
             tracing::error!(%partition, reason, "partition log stopped: it reopens automatically after a disk error; corruption is \
              repaired from another replica if one is intact, and otherwise needs a backup or `log accept-loss --partition` \
-             (docs/operations.md)");
+             (docs/recovery.md)");
         }
         Report::DataLost(..) => {}
         Report::PartitionerConflict(partition, topic, conflict) => {
