@@ -43,7 +43,7 @@ const REQUEST_TIMEOUT_MS: u64 = 5_000;
 /// Each operation prints at most one warning in this time.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The settings of a canary. The table of flags in `docs/canary.md` describes them.
+/// The settings of a canary. `corelog canary --help` describes them.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// Comma-separated `host:port` addresses.
