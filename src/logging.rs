@@ -73,7 +73,7 @@ struct RecentLog;
 impl io::Write for RecentLog {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let text = strip_str(&String::from_utf8_lossy(line)).to_string();
-        recent_log::push(text.trim_end());
+        recent_log::push(text.trim_end().to_owned());
         Ok(line.len())
     }
 
@@ -86,6 +86,7 @@ impl io::Write for RecentLog {
 pub fn init() -> Result<(SuppressionReporter, LogFilter), Failure> {
     let (limiter, reporter) = LogLimiter::start(stderr::dropped_lines)
         .map_err(|error| Failure::io("failed to start the log rate limiter", &error))?;
+    recent_log::start().map_err(|error| Failure::io("failed to start the recent log", &error))?;
     let directives = std::env::var("CORELOG_LOG").unwrap_or_else(|_| String::from("info"));
     let filter = parse(&directives).map_err(|error| {
         Failure::usage(format!(

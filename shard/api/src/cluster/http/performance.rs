@@ -22,6 +22,6 @@ pub(crate) async fn describe_resources(context: &RequestContext) -> Result<HttpR
 pub(crate) async fn describe_diagnostics(
     context: &RequestContext,
 ) -> Result<HttpResponse, Problem> {
-    let diagnostics = context.service.performance().diagnostics()?;
+    let diagnostics = context.service.performance().diagnostics().await?;
     Ok(HttpResponse::json(200, &diagnostics))
 }

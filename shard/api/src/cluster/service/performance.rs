@@ -119,16 +119,16 @@ impl Performance<'_> {
     }
 
     /// The version, the startup settings and the recent log. It needs neither the other cores nor a quorum.
-    pub fn diagnostics(self) -> Result<Diagnostics, Rejection> {
+    pub async fn diagnostics(self) -> Result<Diagnostics, Rejection> {
         self.service.authorize(Action::DescribeCluster)?;
+        let log = recent_log::lines().await;
         let settings = self.service.shard.settings();
         let startup = settings.startup.redacted();
-        let log = recent_log::lines();
         Ok(Diagnostics {
             broker_id: settings.broker.get(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             settings: startup.map(|(key, value)| (key.into(), value)).collect(),
-            log: log.iter().map(ToString::to_string).collect(),
+            log,
         })
     }
 
