@@ -3,6 +3,8 @@
 use serde::{Deserialize, Deserializer};
 
 use crate::parameter::{Query, integer};
+#[cfg(feature = "openapi")]
+use crate::schema::PageSize;
 use crate::verbatim::Verbatim;
 
 /// Default number of entries per page of a listing.
@@ -11,65 +13,53 @@ pub const PAGE_SIZE_DEFAULT: usize = 1_000;
 /// Maximum number of entries per page of a listing.
 pub const PAGE_SIZE_MAX: usize = 10_000;
 
-/// Pagination parameters: `?page_size=N&page_token=NAME`. Entries are sorted by name, and the token
-/// is the last name on the previous page.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
-#[serde(default, deny_unknown_fields)]
-pub struct Page {
-    /// The page starts after this name: the `next_page_token` of the previous page.
-    #[serde(rename = "page_token")]
-    pub after: Option<String>,
-    /// Maximum number of entries per page.
-    #[serde(rename = "page_size", deserialize_with = "page_size")]
-    #[cfg_attr(feature = "openapi", param(inline, value_type = crate::schema::PageSize))]
-    pub size: usize,
-}
-
-impl Default for Page {
-    fn default() -> Self {
-        Self {
-            after: None,
-            size: PAGE_SIZE_DEFAULT,
+/// Declares a query with the pagination parameters, after any optional filters.
+macro_rules! page {
+    ($(#[$description:meta])* $name:ident { $($(#[$meaning:meta])* $filter:ident),* }) => {
+        $(#[$description])*
+        #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+        #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+        #[serde(default, deny_unknown_fields)]
+        pub struct $name {
+            $($(#[$meaning])* pub $filter: Option<String>,)*
+            /// The page starts after this name: the `next_page_token` of the previous page.
+            #[serde(rename = "page_token")]
+            pub after: Option<String>,
+            /// Maximum number of entries per page.
+            #[serde(rename = "page_size", deserialize_with = "page_size")]
+            #[cfg_attr(feature = "openapi", param(inline, value_type = PageSize))]
+            pub size: usize,
         }
-    }
-}
 
-impl Query for Page {
-    fn page_size(&self) -> Option<usize> {
-        Some(self.size)
-    }
-}
-
-/// Like [`Page`], for the topics or groups of a tenant.
-#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
-#[serde(default, deny_unknown_fields)]
-pub struct TenantPage {
-    /// By default the caller's tenant. Only operators and monitors may name another one.
-    pub tenant: Option<String>,
-    /// The page starts after this name: the `next_page_token` of the previous page.
-    #[serde(rename = "page_token")]
-    pub after: Option<String>,
-    /// Maximum number of entries per page.
-    #[serde(rename = "page_size", deserialize_with = "page_size")]
-    #[cfg_attr(feature = "openapi", param(inline, value_type = crate::schema::PageSize))]
-    pub size: usize,
-}
-
-impl Default for TenantPage {
-    fn default() -> Self {
-        Self {
-            tenant: None,
-            after: None,
-            size: PAGE_SIZE_DEFAULT,
+        impl Default for $name {
+            fn default() -> Self {
+                Self {
+                    $($filter: None,)*
+                    after: None,
+                    size: PAGE_SIZE_DEFAULT,
+                }
+            }
         }
-    }
+
+        impl Query for $name {
+            fn page_size(&self) -> Option<usize> {
+                Some(self.size)
+            }
+        }
+    };
 }
 
-impl Query for TenantPage {
-    fn page_size(&self) -> Option<usize> {
-        Some(self.size)
+page! {
+    /// Pagination parameters: `?page_size=N&page_token=NAME`. Entries are sorted by name, and the token
+    /// is the last name on the previous page.
+    Page {}
+}
+
+page! {
+    /// Like [`Page`], for the topics or groups of a tenant.
+    TenantPage {
+        /// By default the caller's tenant. Only operators and monitors may name another one.
+        tenant
     }
 }
 
