@@ -11,3 +11,4 @@ pub mod kafka;
 pub mod operations;
 pub mod peer;
 pub mod socket;
+pub mod text;

@@ -11,6 +11,7 @@ use corelog_engine::tenant::{Quota, Quotas};
 use super::HttpResponse;
 use super::cluster_health::ClusterHealth;
 use super::trace::quote;
+use crate::text::counted;
 
 /// A younger lag is normal, because a Kafka consumer commits only every few seconds. In milliseconds.
 const LAG_AGE_MS_MIN: u64 = 30_000;
@@ -119,10 +120,6 @@ fn describe_stall(stall: Stall) -> Option<(&'static str, &'static str)> {
             "check `corelog cluster health` and the broker's log",
         ),
     })
-}
-
-fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 fn finding(
@@ -295,6 +292,18 @@ mod tests {
                 ..GroupFigures::default()
             };
             assert_eq!(figures.lag_problem().as_deref(), expected, "{figures:?}");
+        }
+    }
+
+    #[test]
+    fn alerts_have_the_same_thresholds() {
+        let alerts = include_str!("../../../docs/monitoring/alerts.yaml");
+        let quota_ratio = QUOTA_PERCENT_MIN as f64 / 100.0;
+        for comparison in [
+            format!("(corelog_group_retention_used_percent) > {RETENTION_PERCENT_MAX}\n"),
+            format!("(corelog_tenant_quota_usage) > {quota_ratio} * "),
+        ] {
+            assert!(alerts.contains(&comparison), "no alert has {comparison}");
         }
     }
 

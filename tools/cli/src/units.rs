@@ -11,6 +11,8 @@ use jiff::tz::Offset;
 use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
 use serde::de::DeserializeOwned;
 
+pub use corelog_net::text::counted;
+
 /// The unit of an integer flag or setting, to which a value such as `7d` or `1GiB` is converted.
 #[derive(Clone, Copy, Debug)]
 pub enum BaseUnit {
@@ -205,15 +207,6 @@ pub fn parse_time_ms(text: &str) -> Option<i64> {
     let time = pieces.date().to_datetime(pieces.time().unwrap_or_default());
     let offset = pieces.to_numeric_offset().unwrap_or(Offset::UTC);
     Some(offset.to_timestamp(time).ok()?.as_millisecond())
-}
-
-/// Formats an exact count with a regular noun, such as `1 record` or `2 batches`.
-pub fn counted(count: impl ToString, noun: &str) -> String {
-    match count.to_string().as_str() {
-        "1" => format!("1 {noun}"),
-        count if noun.ends_with("ch") => format!("{count} {noun}es"),
-        count => format!("{count} {noun}s"),
-    }
 }
 
 /// Formats Unix seconds in UTC, such as `2026-12-19T08:30:00Z`.

@@ -10,6 +10,8 @@ use corelog_tuning::probe::{
     Storage,
 };
 
+use crate::units::counted;
+
 const UNKNOWN: &str = "unknown";
 
 /// Returns `(label, description)` pairs.
@@ -44,16 +46,10 @@ fn or_unknown(value: Option<impl Display>) -> String {
     value.map_or_else(|| UNKNOWN.to_owned(), |value| value.to_string())
 }
 
-/// Formats a count with its noun, such as `1 core` or `2 cores`.
-fn count(number: usize, name: &str) -> String {
-    let suffix = if number == 1 { "" } else { "s" };
-    format!("{number} {name}{suffix}")
-}
-
 fn count_or_unknown(number: Option<usize>, name: &str) -> String {
     number.map_or_else(
         || format!("{UNKNOWN} number of {name}s"),
-        |number| count(number, name),
+        |number| counted(number, name),
     )
 }
 
@@ -197,7 +193,7 @@ fn limits(limits: &Limits) -> String {
     } = limits;
     format!(
         "for {}: {locked}; {files} log files and {connections} connections per core",
-        count(limits.cores, "core")
+        counted(limits.cores, "core")
     )
 }
 
@@ -287,7 +283,7 @@ fn interface(interface: &Interface) -> String {
         format!("MTU {}", or_unknown(interface.mtu_bytes)),
         format!(
             "{} for receive, {} for transmit",
-            count(interface.receive_queues, "queue"),
+            counted(interface.receive_queues, "queue"),
             interface.send_queues
         ),
         format!("NUMA node {}", or_unknown(interface.numa_node)),
