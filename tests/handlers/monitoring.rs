@@ -5,8 +5,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::fs;
+use std::sync::Arc;
 use std::time::Duration;
+use std::{fs, thread};
 
 use corelog_fixture::{Broker, Cluster};
 use corelog_harness::kafka::Connection;
@@ -14,6 +15,7 @@ use corelog_harness::wait;
 use corelog_node::AutoOr;
 use corelog_steps::native_client::transactions::leave_open;
 use corelog_steps::partitions::{commit, grow};
+use corelog_steps::security::authorization::two_tenants;
 use corelog_steps::security::batch;
 use corelog_steps::tiering::{Partition, SEGMENT_BYTES, TOPIC, alter, overwrite, segments};
 use corelog_wire::{PartitionProduceData, ProduceRequest, TopicProduceData};
@@ -39,6 +41,7 @@ const INVALID_FETCHES: &str = "request_errors_total:offset_out_of_range";
 const LAG: &str =
     "group_lag_records group_lag_bytes group_lag_seconds group_retention_used_percent";
 const COMMITS: &str = "group_committed_offset group_catch_up_seconds";
+const LOSSES: &str = "group_expired_records";
 const MEMBERS: &str =
     "group_rebalances_started_total group_rebalances_completed_total group_members_evicted_total";
 const GROWTH: &str = "cutover_proposals_total";
@@ -67,6 +70,10 @@ const LOGINS: &str =
     "authentications_total authentication_failures_total:invalid_password handshakes_total:tls
     connections:kafka admission_rejections_total:unauthorized";
 const QUOTAS: &str = "tenant_quota_limit tenant_quota_usage tenant_rejections_total tenant_throttled_milliseconds_total";
+const CONTENTION: &str =
+    "disk_operations:waiting scheduler_waiting_disk_operations journal_overflows_total
+    publish_stage_duration_seconds:collection";
+const UNWRITABLE_FILES: &str = "journal_failures_total audit_entries_dropped_total:admin";
 
 const LOADS: &[&str] = &[
     RUNNING,
@@ -76,6 +83,7 @@ const LOADS: &[&str] = &[
     INVALID_FETCHES,
     LAG,
     COMMITS,
+    LOSSES,
     MEMBERS,
     GROWTH,
     FAILURES,
@@ -94,10 +102,13 @@ const LOADS: &[&str] = &[
     CLOCK_STEP,
     LOGINS,
     QUOTAS,
+    CONTENTION,
+    UNWRITABLE_FILES,
 ];
 
 /// The metrics that the test of their fault or program checks: its file, and their names with `*` after any part that it omits.
 const ELSEWHERE: &[(&str, &str)] = &[
+    ("../tools/canary/src/tests", "canary_order_violations_total"),
     ("handlers/payloads/http", "payload_transfers_total"),
     ("handlers/security/tokens", "jwks_load_failures_total"),
     ("handlers/tiering", "scrub_errors_total batches_repaired_total"),
@@ -110,7 +121,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ),
     ("system/compaction", "compaction_lagging_partitions"),
     ("system/crashes/lost_files", "replicas_lost_total journals_lost_total"),
-    ("system/drives/faults", "drive_state log_failures_total"),
+    ("system/drives/faults", "drive_state log_failures_total drive_full_in_seconds"),
     ("system/health/hazards", "cluster_restart_hazards"),
     ("system/health/mod", "cluster_leaderless_partitions cluster_offline_brokers"),
     (
@@ -135,10 +146,6 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("system/zones/pools", "cluster_misplaced_replicas"),
 ];
 
-/// No test raises these on a running program.
-const NOT_RAISED: &str = "audit_entries_dropped_total canary_order_violations_total disk_operations drive_full_in_seconds
-    journal_failures_total journal_overflows_total scheduler_waiting_disk_operations";
-
 fn read(path: &str) -> String {
     fs::read_to_string(format!("{}/../../{path}", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
@@ -149,8 +156,7 @@ fn name_of(selector: &str) -> &str {
 
 #[test]
 fn every_monitored_metric_is_listed() {
-    let lists = LOADS.iter().chain([&NOT_RAISED]);
-    let selectors = lists.flat_map(|list| list.split_whitespace());
+    let selectors = LOADS.iter().flat_map(|list| list.split_whitespace());
     let mut listed = BTreeSet::from_iter(selectors.map(|selector| name_of(selector).to_owned()));
     for (file, names) in ELSEWHERE {
         let source = read(&format!("tests/{file}.rs"));
@@ -265,6 +271,10 @@ fn consumer_groups() {
     assert_raises(cluster, COMMITS, nothing, || {
         offset.update(|offset| offset + 1);
         commit(offset.get());
+    });
+    assert_raises(cluster, LOSSES, nothing, || {
+        let offsets = json!({ "offsets": [{ "partition": 0, "offset": 1_000 }] });
+        fixture.post("/v1/topics/t/messages:delete", offsets);
     });
     let join = || {
         let body = json!({ "topics": ["t"], "session_timeout_ms": 5_000 });
@@ -435,5 +445,56 @@ fn logins_and_quotas() {
         secured.request(0, &owner, "POST", "/v1/topics", &topic);
         let mut kafka = secured.kafka(0, &owner);
         kafka.produce("t", 0, batch(1, 50_000)).unwrap();
+    });
+}
+
+#[test]
+fn contention() {
+    let setup = Setup::standalone().cores(1).configure(|options| {
+        options.settings.commit_window_us = 50_000;
+        options.settings.shared_disk_window_bytes = 64 << 10;
+        options.settings.journal_bytes_per_core = AutoOr::Value(16 << 10);
+        options.settings.journal_partitions_min = AutoOr::Value(1);
+    });
+    let secured = two_tenants(setup);
+    let cluster = &secured.cluster;
+    let before = Scrape::of(cluster);
+    thread::scope(|scope| {
+        // The producers stop when this is dropped, also by a panic.
+        let running = Arc::new(());
+        for (user, value_bytes) in [("shop", 12_000); 4].into_iter().chain([("bank", 900_000)]) {
+            let mut kafka = secured.kafka(0, &secured.user(user));
+            let running = Arc::downgrade(&running);
+            let records = batch(1, value_bytes);
+            scope.spawn(move || {
+                while running.strong_count() > 0 {
+                    kafka.produce("orders", 0, records.clone()).unwrap();
+                }
+            });
+        }
+        before.assert_rise(cluster, CONTENTION, nothing);
+    });
+}
+
+#[test]
+fn unwritable_files() {
+    let cluster = Cluster::of_one(Broker::start_with(|options| {
+        options.settings.journal_partitions_min = AutoOr::Value(1);
+    }));
+    let fixture = Fixture { cluster };
+    let cluster = &fixture.cluster;
+    let replace_with_files = || {
+        for name in ["audit", "journal"] {
+            let path = fixture.broker().data_directory().join(name);
+            // The broker may create the directory again in between.
+            wait::until("the directory is replaced", || {
+                let _ = fs::remove_dir_all(&path);
+                fs::write(&path, "").is_ok()
+            });
+        }
+        fixture.create_topic("t", 1, json!({}));
+    };
+    assert_raises(cluster, UNWRITABLE_FILES, replace_with_files, || {
+        fixture.publish("t", &[("key", "text")]);
     });
 }

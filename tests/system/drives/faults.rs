@@ -228,6 +228,24 @@ fn member_starts_with_a_frozen_drive() {
 
 #[test]
 #[ignore = "requires root, loop devices"]
+fn drive_that_fills_up_has_a_predicted_time() {
+    if !is_long() {
+        return;
+    }
+    let disk = LoopDisk::mount().unwrap();
+    let cluster = start_standalone(&[&disk.path()]);
+    // A prediction needs two minutes of history.
+    let is_predicted = (0..300).any(|second| {
+        fs::write(disk.path().join(format!("filler-{second}")), [1; 16 << 10]).unwrap();
+        thread::sleep(Duration::from_secs(1));
+        let seconds = cluster.brokers[0].counter("corelog_drive_full_in_seconds");
+        seconds.is_ok_and(|seconds| seconds > 0)
+    });
+    assert!(is_predicted);
+}
+
+#[test]
+#[ignore = "requires root, loop devices"]
 fn replicas_leave_a_full_drive() {
     let starts = [start_standalone, start_zones];
     for start in starts.iter().take(if is_long() { 2 } else { 1 }) {

@@ -249,6 +249,11 @@ fn moved_or_overtaking_message_violates_the_order() {
         (world.ledger).on_outcome(key, Outcome::Acknowledged, Some(offset));
     }
     world.expect(&[(Reordered, 1)]);
+
+    let metrics = Metrics::new();
+    metrics.count_finding(Reordered, 1);
+    let text = metrics.text();
+    assert!(text.contains("corelog_canary_order_violations_total 1\n"));
 }
 
 #[test]
