@@ -59,6 +59,8 @@ pub struct Broker {
     http_port: u16,
     /// Restrictions for the next process.
     pub sandbox: Option<Sandbox>,
+    /// Environment variables of the next process.
+    pub variables: Vec<(&'static str, &'static str)>,
     /// How the harness connects for readiness, status and metrics.
     pub access: Access,
 }
@@ -89,6 +91,7 @@ impl Broker {
             kafka_port,
             http_port,
             sandbox: Sandbox::from_environment(),
+            variables: Vec::new(),
             access: Access::default(),
         })
     }
@@ -134,6 +137,7 @@ impl Broker {
             (None, None) => Command::new(program),
         };
         command.args(self.config().command_line());
+        command.envs(self.variables.iter().copied());
         if let Some(sandbox) = self.sandbox {
             sandbox.apply(&mut command);
         }

@@ -15,7 +15,12 @@ use crate::security::Setup;
 
 #[test]
 fn payload_of_100_mb_takes_little_memory_and_log_space() {
-    let fixture = Fixture::start(Setup::standalone());
+    let mut fixture = Fixture::start(Setup::standalone());
+    // jemalloc keeps freed parts for ten seconds in the arena of each thread that has happened to run the transfer.
+    let broker = &mut fixture.secured.cluster.brokers[0];
+    broker.variables = vec![("_RJEM_MALLOC_CONF", "dirty_decay_ms:0")];
+    broker.kill9().unwrap();
+    broker.restart().unwrap();
     let process = format!("/proc/{}", fixture.secured.broker(0).process_id().unwrap());
     let status_kib = |field: &str| {
         let status = fs::read_to_string(format!("{process}/status")).unwrap();
