@@ -219,13 +219,21 @@ impl ReplicationRaiser {
     }
 }
 
-/// Whether the durability is `two-brokers` only because the topic had too few zones, and each replica now has its own.
+/// Whether the durability is below `two-zones` only because the topic had too few zones or replicas, and each replica now has its own zone.
 fn has_spread_out(image: &Image, topic: &Topic) -> bool {
     let is_spread = |partition: &Partition| {
         partition.voters(VoterSet::Established).count() >= FAULT_TOLERANT_REPLICAS
             && image.spans_zones(partition)
     };
-    topic.settings.durability == Durability::TwoBrokers
+    let is_below = match topic.settings.durability {
+        // A reduction to one replica lowers the durability before it removes the voters.
+        Durability::OneDisk => {
+            !topic.internal && !topic.partitions.iter().any(Partition::is_shrinking)
+        }
+        Durability::TwoBrokers => true,
+        Durability::TwoZones => false,
+    };
+    is_below
         && !topic.settings.explicit.contains(Setting::Durability)
         && !topic.is_retry_topic()
         && image.replication_target(topic.id).is_none()

@@ -217,4 +217,7 @@ fn replication_factor_is_lowered_as_far_as_the_settings_allow() {
     reassign(cluster, &[1]);
     assert_eq!(durability(), "one-disk");
     assert_eq!(fixture.lease("readers", TOPIC, 1)[0]["payload"], "kept");
+
+    reassign(cluster, &[1, 2, 3]);
+    wait::until("the durability is restored", || durability() == "two-zones");
 }
