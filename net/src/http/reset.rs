@@ -39,7 +39,7 @@ pub struct ResetRequest {
 ///
 /// # Errors
 ///
-/// 400 for an empty partition list, an out-of-range offset or an invalid group id.
+/// 400 for an empty partition list or one with a target group, an out-of-range offset or an invalid group id.
 pub fn validate_reset(body: api::ResetRequest) -> Result<ResetRequest, Problem> {
     if let ResetTarget::Offset(offset) = body.to {
         validate_offset(offset)?;
@@ -48,6 +48,12 @@ pub fn validate_reset(body: api::ResetRequest) -> Result<ResetRequest, Problem> 
         && !(1..=STRING_BYTES_MAX).contains(&source.len())
     {
         return Err(Rejection::InvalidGroupId.into());
+    }
+    // A new group would start at the end of the other partitions, and skip what the target group has not processed there.
+    if matches!(body.to, ResetTarget::Group(_)) && body.partitions.is_some() {
+        return Err(Problem::invalid(
+            "the position of another group is taken over in all partitions of the topic; omit the list of partitions",
+        ));
     }
     if body.partitions.as_ref().is_some_and(Vec::is_empty) {
         return Err(Problem::invalid(
@@ -305,6 +311,7 @@ mod tests {
             r#"{"offset":"7"}"#,
             r#"{"earliest":1}"#,
             r#"{"group":""}"#,
+            r#"{"group":"old"},"partitions":[0]"#,
         ] {
             let problem = validate(&format!("{{\"topic\":\"orders\",\"to\":{to}}}")).unwrap_err();
             assert_eq!(problem.status(), 400, "{to}");
