@@ -145,6 +145,15 @@ impl Topic {
         })
     }
 
+    /// Omits a durability that only follows from a single replica, so that a replicated copy does not get it.
+    fn omit_implied_durability(&mut self) {
+        self.settings.retain(|name, setting| {
+            name != "corelog.durability"
+                || setting.value != "one-disk"
+                || setting.source == SOURCE_TOPIC
+        });
+    }
+
     /// Whether a setting is this value, or a list that contains it.
     pub fn has(&self, name: &str, value: &str) -> bool {
         let setting = self.settings.get(name);
@@ -162,7 +171,8 @@ pub async fn compare(migration: &mut Migration, name: &str) -> Result<(Topic, To
     let subject = format!("topic {name}");
     // The comparison of the records depends on settings that the user may have excluded.
     let all = Selection::default();
-    let source = Topic::read(&mut migration.source.client, name, &all).await?;
+    let mut source = Topic::read(&mut migration.source.client, name, &all).await?;
+    source.omit_implied_durability();
     let target = Topic::read(&mut migration.target.client, name, &all).await?;
     let report = &mut migration.report;
     for (key, setting) in &source.settings {
@@ -202,7 +212,8 @@ pub async fn check(migration: &mut Migration, name: &str, create: bool) -> Resul
         Err(error) => return Err(error.into()),
     }
     let subject = format!("topic {name}");
-    let source = Topic::read(&mut migration.source.client, name, &migration.settings).await?;
+    let mut source = Topic::read(&mut migration.source.client, name, &migration.settings).await?;
+    source.omit_implied_durability();
     let target = &mut migration.target.client;
     let mut topic = NewTopic::new(name, i32::try_from(source.partitions).unwrap_or(i32::MAX));
     let defaults = default_settings(target, &topic).await?;
@@ -325,6 +336,24 @@ async fn refused_settings(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn durability_of_one_replica_is_copied_only_if_it_was_set() {
+        for (value, source, is_kept) in [
+            ("one-disk", SOURCE_DEFAULT, false),
+            ("one-disk", SOURCE_TOPIC, true),
+            ("two-zones", SOURCE_DEFAULT, true),
+        ] {
+            let setting = Setting::entry("corelog.durability", Some(&value.into()), source);
+            let mut topic = Topic {
+                partitions: 1,
+                replicas: 1,
+                settings: Settings::from_iter(setting),
+            };
+            topic.omit_implied_durability();
+            assert_eq!(topic.has("corelog.durability", value), is_kept);
+        }
+    }
 
     #[test]
     fn notation_of_a_value_is_ignored() {
