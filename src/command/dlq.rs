@@ -617,6 +617,19 @@ fn wait(brokers: &AdminClient, group: &str, id: &str, output: &Output) -> Result
         }
         if state == RedriveState::Completed {
             bar.finish_and_clear();
+            let progress = &redrive.progress;
+            if progress.redriven + progress.ignored + progress.deferred + progress.expired == 0 {
+                output.note(&format!(
+                    "no dead letter matches; a message that still waits for a retry is not one yet, and `corelog trace {} --key KEY` shows its next attempt; if the dead letter of a paused key was deleted, resume the key with `corelog group skip`",
+                    redrive.topic
+                ));
+            }
+            if redrive.progress.redriven == 0 && redrive.progress.ignored > 0 {
+                output.note(
+                    "the ignored dead letters were already redriven, or could overtake later messages because they pause no key, as after \
+                     a skip or from before the topic was ordered; to redrive those out of order, set corelog.after_last_attempt=continue",
+                );
+            }
             return output.list(&[redrive], redrive_table);
         }
         if progress.as_ref() != Some(&redrive.progress) {

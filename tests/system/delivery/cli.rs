@@ -35,6 +35,32 @@ fn assert_prints(fixture: &Fixture, arguments: &str, status: u8, expected: &str)
     );
 }
 
+#[test]
+fn redrive_explains_a_dead_letter_from_before_the_order() {
+    let fixture = &Fixture::standalone();
+    run(
+        fixture,
+        "corelog topic create t
+        corelog publish t -K : a:1
+        corelog consume t -g g --share --from earliest -n 1 --exec 'exit 65'",
+    );
+    wait::until("a dead letter", || {
+        run_json(fixture, "dlq list g -t t").len() == 1
+    });
+    run(fixture, "corelog topic alter t -c corelog.order=key");
+    // A delivery shows that the group has the new order.
+    run(
+        fixture,
+        "corelog publish t -K : a:2
+        corelog consume t -g g --share -n 1",
+    );
+    let remedy = "corelog.after_last_attempt=continue";
+    assert_prints(fixture, "dlq redrive g -t t", 0, remedy);
+    run(fixture, &format!("corelog topic alter t -c {remedy}"));
+    let redriven = run_json(fixture, "dlq redrive g -t t");
+    assert_eq!(redriven[0]["progress"]["redriven"], 1);
+}
+
 /// Pauses the keys `a` and `b`, each with one waiting message.
 fn fail_two_keys(fixture: &Fixture) {
     let output = run(
