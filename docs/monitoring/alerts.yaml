@@ -293,9 +293,9 @@ groups:
 
       - alert: CorelogMessagesExpired
         expr: >
-          max by (tenant, group, topic) (corelog_share_events_total{event="expired"})
-          > (max by (tenant, group, topic) (last_over_time(corelog_share_events_total{event="expired"}[1h] offset 15m))
-          or 0 * max by (tenant, group, topic) (corelog_share_events_total{event="expired"}))
+          max by (tenant, group, topic) (corelog_group_expired_records)
+          > (max by (tenant, group, topic) (last_over_time(corelog_group_expired_records[1h] offset 15m))
+          or 0 * max by (tenant, group, topic) (corelog_group_expired_records))
         labels: {severity: page}
         annotations:
           summary: "retention deleted messages of {{ $labels.topic }} before group {{ $labels.group }} of tenant {{ $labels.tenant }} processed them"

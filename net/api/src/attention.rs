@@ -40,6 +40,8 @@ pub struct AttentionItem {
 pub enum AttentionKind {
     /// One of the problems of the cluster's health.
     Health,
+    /// The topic has deleted messages that a group had not finished.
+    Loss,
     /// Retention will soon delete messages that a group has not finished.
     Expiry,
     /// Keys or partitions wait for a redrive or a skip.
@@ -60,7 +62,7 @@ pub enum AttentionKind {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
 pub enum AttentionSeverity {
-    /// Publishes fail, or messages are about to be lost.
+    /// Publishes fail, or messages are lost or about to be.
     Critical,
     /// Messages are delayed, or a reserve is running out.
     Warning,

@@ -48,7 +48,11 @@ pub struct GroupFigures<'a> {
     pub net_rate: Option<f64>,
     /// The part of the topic's retention that the oldest unread record has used.
     pub retention_percent: u64,
-    /// The keys and partitions that wait for a redrive or a skip.
+    /// The records that the topic removed too early, in the partitions where the group has not continued since.
+    pub lost_records: u64,
+    /// The keys and partitions that wait for a skip, because their next messages are lost.
+    pub gaps: u64,
+    /// The other keys and partitions that wait for a redrive or a skip.
     pub paused_keys: u64,
     /// The retained dead letters that have not been redriven, and that pause no key.
     pub dead_letters: u64,
@@ -76,11 +80,32 @@ impl GroupFigures<'_> {
         is_behind.then(|| format!("{} behind{trend}", counted(backlog, "message")))
     }
 
+    /// The problem and the remedy of a loss that the group has not passed yet.
+    fn loss(&self) -> Option<(String, &'static str)> {
+        let lost = format!(
+            "has lost {}, which the topic removed before the group had finished",
+            counted(self.lost_records, "message")
+        );
+        if self.gaps > 0 {
+            let problem = format!(
+                "{lost}; to keep order, delivery has stopped at {}",
+                counted(self.gaps, "gap")
+            );
+            let remedy = "repair what depends on them, and pass each gap with `corelog group skip` and its --partition, or its --key if it has one; raise the retention with `corelog topic alter`";
+            return Some((problem, remedy));
+        }
+        let remedy = "repair what depends on them, and continue with `corelog group reset --to earliest` and the --partition that has lost them; raise the retention with `corelog topic alter`, or delete an abandoned group";
+        (self.lost_records > 0).then_some((lost, remedy))
+    }
+
     /// The command for the details of a finding that the caller may run.
     fn command(&self, kind: AttentionKind) -> String {
         let (verb, flag) = match kind {
             _ if self.is_foreign => ("group describe", format!(" --tenant {}", self.tenant)),
             AttentionKind::PausedKeys => ("group paused", format!(" --topic={}", self.topic)),
+            AttentionKind::Loss if self.gaps > 0 => {
+                ("group paused", format!(" --topic={}", self.topic))
+            }
             AttentionKind::DeadLetters => ("dlq list", format!(" --topic={}", self.topic)),
             _ => ("group describe", String::new()),
         };
@@ -170,6 +195,9 @@ impl Findings {
                 ..finding(kind, severity, problem, remedy)
             });
         };
+        if let Some((problem, remedy)) = figures.loss() {
+            add(AttentionKind::Loss, Critical, problem, remedy);
+        }
         if figures.retention_percent > RETENTION_PERCENT_MAX {
             let problem = format!(
                 "unread messages are about to expire: the oldest has used {}% of the topic's retention",
@@ -180,11 +208,11 @@ impl Findings {
         }
         if figures.paused_keys > 0 {
             let problem = format!(
-                "{} after a failure or a gap, with at least {} waiting",
+                "{} after a failure, with at least {} waiting",
                 counted(figures.paused_keys, "paused key"),
                 counted(figures.paused_records, "message")
             );
-            let remedy = "fix the cause and run `corelog dlq redrive`, or give the message up with `corelog group skip`";
+            let remedy = "fix the cause and run `corelog dlq redrive`, or give the message up with `corelog group skip`, which also works after its dead letter was deleted";
             add(AttentionKind::PausedKeys, Warning, problem, remedy);
         }
         for (cause, remedy) in figures.stalls.iter().copied().filter_map(describe_stall) {
@@ -233,12 +261,22 @@ impl Findings {
     }
 
     /// States that groups were not examined, so that their absence is not taken for health.
-    pub fn note_omitted_groups(&mut self) {
+    pub fn note_excess_groups(&mut self) {
         self.0.push(finding(
             AttentionKind::Incomplete,
             AttentionSeverity::Info,
-            String::from("some groups were not examined, because there are too many or their partitions are unavailable"),
+            String::from("some groups were not examined, because there are too many"),
             "check them with `corelog group describe`",
+        ));
+    }
+
+    /// Reports groups whose state could not be read. This is the first sign of an outage that the health does not show yet.
+    pub fn note_unavailable_groups(&mut self) {
+        self.0.push(finding(
+            AttentionKind::Incomplete,
+            AttentionSeverity::Warning,
+            String::from("some groups were not examined, because their partitions or coordinators are unavailable or slow"),
+            "check `corelog cluster health`, and look again in a few seconds",
         ));
     }
 

@@ -329,7 +329,7 @@ impl PartitionLag {
     }
 
     /// Counts the records that retention deleted before the group processed them.
-    fn expired_records(&self, stats: &LogStats) -> u64 {
+    pub fn expired_records(&self, stats: &LogStats) -> u64 {
         if let Some(share) = &self.share {
             return share.totals.expired;
         }

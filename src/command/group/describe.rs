@@ -82,7 +82,7 @@ fn format_description(group: &Group<'_>) -> String {
     text.extend(
         partitions
             .iter()
-            .filter_map(|entry| share_loss_note(&group.group, entry)),
+            .filter_map(|entry| loss_note(&group.group, entry)),
     );
     if !group.withheld.is_empty() {
         text.push('\n');
@@ -108,6 +108,14 @@ fn format_lag(group: &Group<'_>) -> String {
         );
     };
     let mut text = pluralize(records, "record", "records") + " behind";
+    let lags = group.partitions.iter().filter_map(|entry| entry.lag);
+    let lost: u64 = lags.map(|lag| lag.expired_records).sum();
+    if lost > 0 {
+        text = format!(
+            "has lost {}, {text}",
+            pluralize(lost, "message", "messages")
+        );
+    }
     if records == 0 {
         return text;
     }
@@ -193,17 +201,14 @@ fn share_wait_note(entry: &PartitionLag<'_>) -> Option<String> {
     ))
 }
 
-/// Says how many messages of a partition a share group has lost.
-fn share_loss_note(group: &str, entry: &PartitionLag<'_>) -> Option<String> {
-    let share = entry.share.as_ref()?;
-    if share.expired == 0 {
+/// Says how many messages of a partition the group has lost.
+fn loss_note(group: &str, entry: &PartitionLag<'_>) -> Option<String> {
+    let lost = entry.lag?.expired_records;
+    if lost == 0 {
         return None;
     }
-    let remedy = if share
-        .stall
-        .as_ref()
-        .is_some_and(|stall| *stall == Stall::Gap)
-    {
+    let stall = entry.share.as_ref().and_then(|share| share.stall.as_ref());
+    let remedy = if stall.is_some_and(|stall| *stall == Stall::Gap) {
         format!(
             " To keep order, it delivers nothing until you run `corelog group skip {} --topic {} --partition {}`.",
             escape(group),
@@ -217,7 +222,7 @@ fn share_loss_note(group: &str, entry: &PartitionLag<'_>) -> Option<String> {
         "\n\n{}/{} has lost {}, which the topic removed before the group had finished.{remedy}",
         entry.topic,
         entry.partition,
-        pluralize(share.expired, "message", "messages")
+        pluralize(lost, "message", "messages")
     ))
 }
 

@@ -19,7 +19,7 @@ fn kinds(list: &Value) -> Value {
 }
 
 #[track_caller]
-fn wait_for_findings(fixture: &Fixture, expected: Value) {
+pub(super) fn wait_for_findings(fixture: &Fixture, expected: Value) {
     wait::for_state(
         || fixture.get("/v1/attention"),
         |list| kinds(list) == expected,
@@ -79,7 +79,7 @@ fn failures_are_listed_until_their_remedy_is_applied() {
 }
 
 #[test]
-fn old_lag_is_listed_and_then_its_expiry() {
+fn old_lag_is_listed_and_then_its_expiry_and_its_loss() {
     let fixture = Fixture::standalone();
     fixture.create_topic("t", 1, json!({}));
     fixture.publish_json(
@@ -101,6 +101,16 @@ fn old_lag_is_listed_and_then_its_expiry() {
     );
     wait_for_findings(&fixture, json!([["expiry", "g"], ["lag", "g"]]));
     reset("latest");
+    wait_for_findings(&fixture, json!([]));
+
+    fixture.publish("t", &[("a", "lost"), ("b", "lost")]);
+    let offsets = json!({ "offsets": [{ "partition": 0, "offset": 3 }] });
+    fixture.post("/v1/topics/t/messages:delete", offsets);
+    wait_for_findings(&fixture, json!([["loss", "g"]]));
+    let loss = &fixture.get("/v1/attention")["findings"][0];
+    assert_eq!(loss["severity"], "critical");
+    assert!(loss.to_string().contains("has lost 2 messages"), "{loss}");
+    reset("earliest");
     wait_for_findings(&fixture, json!([]));
 }
 

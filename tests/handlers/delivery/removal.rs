@@ -6,6 +6,7 @@ use corelog_steps::delivery::removal::{compacted, has_record};
 use serde_json::{Value, json};
 
 use super::Fixture;
+use super::attention::wait_for_findings;
 
 #[test]
 fn tombstone_behind_a_pause_is_delivered_after_the_redrive() {
@@ -119,9 +120,15 @@ fn ordered_group_that_retention_overtakes_waits_for_a_skip() {
         fixture.get("/v1/groups/g/paused-keys?topic=t")["paused"][1]["lost"],
         2
     );
+    wait_for_findings(&fixture, json!([["loss", "g"], ["paused_keys", "g"]]));
+    let findings = fixture.get("/v1/attention").to_string();
+    for text in ["has lost 2 messages", "stopped at 1 gap", "1 paused key "] {
+        assert!(findings.contains(text), "{findings}");
+    }
     fixture.post(
         "/v1/groups/g/keys:skip",
         json!({ "topic": "t", "partition": 0 }),
     );
+    wait_for_findings(&fixture, json!([["paused_keys", "g"]]));
     assert_eq!(payloads(&fixture.lease("g", "t", 1)), ["new"]);
 }

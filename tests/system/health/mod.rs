@@ -230,6 +230,10 @@ fn group_lag_is_unknown_while_a_partition_is_unavailable() {
     let survivor = &zones.brokers[coordinator];
     wait::until("the series is gone", || !has_series(survivor));
     wait::for_state(
+        || get(survivor, "/v1/attention").1,
+        |list| list.contains(r#""kind":"incomplete","severity":"warning""#),
+    );
+    wait::for_state(
         || cli(&[survivor], "group describe g").1,
         |group| {
             ["lag_records", "lag_bytes"]

@@ -56,7 +56,7 @@ async fn check_groups(service: &Service, findings: &mut Findings) {
             };
             consume_budget().await;
             let names = (entry.tenant, entry.group, entry.topic);
-            let paused_or_skipped = share.paused_keys.saturating_add(share.skipped);
+            let paused_or_skipped = entry.paused_keys.saturating_add(share.skipped);
             entry.dead_letters = service
                 .lag()
                 .open_dead_letters(names, share.unredriven, paused_or_skipped)
@@ -68,9 +68,12 @@ async fn check_groups(service: &Service, findings: &mut Findings) {
         consume_budget().await;
         findings.check_group(entry);
     }
-    if !is_complete || !is_counted || lags.omitted_groups > 0 || service.require_session().is_err()
-    {
-        findings.note_omitted_groups();
+    let has_failed = lags.omitted_groups > lags.excess_groups;
+    if !is_complete || !is_counted || has_failed || service.require_session().is_err() {
+        findings.note_unavailable_groups();
+    }
+    if lags.excess_groups > 0 {
+        findings.note_excess_groups();
     }
 }
 
@@ -110,12 +113,14 @@ fn figures_of<'a>(service: &Service, series: &'a GroupMetrics) -> GroupFigures<'
         age_ms: series.age_ms,
         net_rate: series.net_rate,
         retention_percent: series.retention_percent,
+        lost_records: series.unresolved_records,
         ..GroupFigures::default()
     };
     match &series.share {
         Some(share) => GroupFigures {
             scheduled_records: share.scheduled,
-            paused_keys: share.paused_keys,
+            gaps: share.gaps,
+            paused_keys: share.paused_keys.saturating_sub(share.gaps),
             stalls: &share.stalls,
             ..figures
         },

@@ -60,6 +60,8 @@ pub(super) struct GroupLags {
     pub offsets: Vec<CommittedOffset>,
     /// Groups that were not queried, or that lack the series of a topic.
     pub omitted_groups: usize,
+    /// Those of them that exceed a limit. The others are unavailable, or were not reached in time.
+    pub excess_groups: usize,
     /// Offsets of `series` that are not in `offsets`.
     pub omitted_offsets: usize,
 }
@@ -112,6 +114,10 @@ pub(super) struct GroupMetrics {
     /// Records per second by which the lag shrinks.
     pub net_rate: Option<f64>,
     pub retention_percent: u64,
+    /// The records that the topic removed before the group had finished them.
+    pub expired_records: u64,
+    /// The same, without the partitions in which a share group has continued after its loss.
+    pub unresolved_records: u64,
     pub share: Option<ShareMetrics>,
 }
 
@@ -224,6 +230,7 @@ pub(super) async fn lags_of(
     let mut observed = Vec::new();
     let mut result = GroupLags {
         omitted_groups: groups.len(),
+        excess_groups: groups.len().saturating_sub(GROUPS_MAX),
         ..GroupLags::default()
     };
     let collect_all = async {
@@ -231,6 +238,7 @@ pub(super) async fn lags_of(
         let mut spare_cursors = SPARE_CURSORS_MAX;
         for (tenant, group) in select_groups(groups) {
             if !limit.fits(tenant, 1) {
+                result.excess_groups += 1;
                 continue;
             }
             let Ok(mut positions) = service.offsets().positions_in(tenant, &group).await else {
@@ -275,7 +283,11 @@ pub(super) async fn lags_of(
                     collected.push(series);
                 });
             }
-            result.omitted_groups -= usize::from(missing.is_empty());
+            if missing.is_empty() {
+                result.omitted_groups -= 1;
+            } else if !limit.fits(tenant, 1) {
+                result.excess_groups += 1;
+            }
         }
     };
     // On timeout, return the values collected so far.
@@ -346,6 +358,11 @@ fn topic_series(
                     metrics.paused_records.saturating_add(lag.paused_records());
                 metrics.ready_records = metrics.ready_records.saturating_add(lag.ready_records());
                 metrics.bytes = metrics.bytes.saturating_add(lag.bytes(&stats));
+                let expired = lag.expired_records(&stats);
+                metrics.expired_records = metrics.expired_records.saturating_add(expired);
+                if lag.share.as_ref().is_none_or(|share| share.gaps > 0) {
+                    metrics.unresolved_records = metrics.unresolved_records.saturating_add(expired);
+                }
                 let unread_from = lag.first_unread().unwrap_or(stats.high_watermark);
                 series.cursors.extend(lag.cursor().map(|offset| Cursor {
                     partition: *id,

@@ -41,6 +41,8 @@ pub(super) struct ShareMetrics {
     states: [u64; STATES.len()],
     events: [u64; EVENTS.len()],
     pub paused_keys: u64,
+    /// Those of them that wait at a gap.
+    pub gaps: u64,
     held_keys: u64,
     lane_bytes: u64,
     /// The messages that wait for a retry or for their delivery time.
@@ -63,6 +65,7 @@ impl ShareMetrics {
             states: STATES.map(|(_, value)| sum(value)),
             events: EVENTS.map(|(_, value)| sum(value)),
             paused_keys: sum(|status| status.paused_keys),
+            gaps: sum(|status| status.gaps),
             held_keys: sum(|status| status.held_keys),
             lane_bytes: sum(|status| status.lane_bytes),
             scheduled: sum(|status| status.retrying.saturating_add(status.delayed)),
@@ -124,8 +127,13 @@ impl Snapshot {
         )?;
         gauge(
             "corelog_group_retention_used_percent",
-            "Part of the topic's retention that the oldest unread record has used",
+            "Part of the topic's retention that the oldest unread record has used; from 100, unread records can be deleted",
             |metrics| Some(metrics.retention_percent),
+        )?;
+        gauge(
+            "corelog_group_expired_records",
+            "Records that the topic removed before the group had finished them; for a consumer group, until it commits a later offset",
+            |metrics| Some(metrics.expired_records),
         )?;
         gauge(
             "corelog_share_paused_keys",
