@@ -7,6 +7,7 @@
 //! 2. Whatever cannot be read or compared is an error.
 
 mod access;
+mod commands;
 mod groups;
 mod records;
 mod topics;
@@ -19,6 +20,7 @@ use corelog_client::tokio::Client;
 use corelog_mirror::Selection;
 use serde::Serialize;
 
+use self::commands::Commands;
 use super::{Bootstrap, mirror};
 use crate::failure::Failure;
 use crate::output::Output;
@@ -81,6 +83,8 @@ impl Cluster {
 struct Migration {
     source: Cluster,
     target: Cluster,
+    /// Those for the target.
+    commands: Commands,
     topics: Selection,
     groups: Selection,
     settings: Selection,
@@ -90,7 +94,7 @@ struct Migration {
 impl Migration {
     async fn connect(scope: &Scope) -> Result<Self, Failure> {
         let source = Cluster::connect("--source", &scope.source).await?;
-        let target = Cluster::connect("--target", &scope.target).await?;
+        let mut target = Cluster::connect("--target", &scope.target).await?;
         if source.client.metadata().cluster_id() == target.client.metadata().cluster_id() {
             return Err(Failure::usage("--source and --target are the same cluster"));
         }
@@ -99,6 +103,7 @@ impl Migration {
             excluded: excluded.into(),
         };
         Ok(Self {
+            commands: Commands::of(&mut target, &scope.target).await?,
             source,
             target,
             topics: select(&scope.topics, &scope.exclude),

@@ -436,6 +436,52 @@ fn named_profiles_switch_between_clusters() {
 }
 
 #[test]
+fn remedy_of_migrate_verify_changes_only_the_target() {
+    let source = Shell::start();
+    let target = Shell::start();
+    let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() * 1_000;
+    // The target has a duplicate, so its offsets differ.
+    for (shell, payloads) in [(&source, "abc"), (&target, "aabc")] {
+        shell.run("topic create orders -p 1", "");
+        let messages = payloads.chars().map(|payload| {
+            serde_json::json!({ "payload": payload, "message_id": payload, "created_at_ms": now_ms })
+        });
+        let body = serde_json::json!({ "messages": Vec::from_iter(messages) });
+        let mut http = shell.broker.http().unwrap();
+        http.post("/v1/topics/orders/messages:publish", &body)
+            .unwrap();
+    }
+    source.run("group reset audit --topic orders --to 1", "");
+    let verify = format!(
+        "migrate verify --source {} --target {}",
+        source.broker.kafka_address(),
+        target.broker.kafka_address()
+    );
+    let refused = source.try_run(&format!("{verify} --json"), "");
+    let findings = String::from_utf8(refused.stdout).unwrap();
+    assert!(
+        findings.contains("reach the end in the source"),
+        "{findings}"
+    );
+
+    // The remedy runs in the environment of the source.
+    let remedy = findings.split('`').nth(1).unwrap();
+    let output = Command::new("sh")
+        .args(["-c", &remedy.replacen("corelog ", r#""$CORELOG" "#, 1)])
+        .env("CORELOG", binary().unwrap())
+        .env("CORELOG_BOOTSTRAP", source.broker.kafka_address())
+        .env("CORELOG_HTTP", source.broker.http_address())
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{remedy}: {output:?}");
+    for (shell, offset) in [(&source, 1), (&target, 2)] {
+        let group = &shell.run_json("group describe audit")[0];
+        assert_eq!(group["partitions"][0]["committed_offset"], offset);
+    }
+    source.run(&verify, "");
+}
+
+#[test]
 fn debug_bundle_has_the_reports_of_the_brokers_that_respond() {
     let shell = Shell::start();
     let scratch = Scratch::new("bundle").unwrap();

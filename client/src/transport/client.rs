@@ -266,11 +266,10 @@ impl<R: Runtime> Client<R> {
     }
 
     /// Whether the client and any one broker have `version_min` or a later version of `api` in common.
-    pub(super) async fn supports(
-        &mut self,
-        api: ApiKey,
-        version_min: i16,
-    ) -> Result<bool, ClientError> {
+    ///
+    /// # Errors
+    /// If no broker accepts a connection.
+    pub async fn supports(&mut self, api: ApiKey, version_min: i16) -> Result<bool, ClientError> {
         if self.connection.is_none() {
             self.connection = Some(R::connect_any(self).await?);
         }

@@ -156,7 +156,10 @@ pub async fn check_users(
     }
     for user in users {
         let subject = format!("user {user}");
-        let detail = "has no password in the target, and passwords cannot be copied; see `corelog user create`";
+        let detail = format!(
+            "has no password in the target, and passwords cannot be copied; set one with `{}`",
+            migration.commands.configure("user create")
+        );
         migration.report.add(Level::Warning, &subject, detail);
     }
     Ok(())
@@ -215,7 +218,10 @@ pub async fn check_quotas(migration: &mut Migration) -> Result<(), Failure> {
         let result = response.entries.first();
         let outcome = result.map(|result| (result.error_code, &result.error_message));
         let remedy = match ClientError::check_outcome(|| "validating it".into(), outcome) {
-            Ok(()) => "set it with `corelog quota`".to_owned(),
+            Ok(()) => format!(
+                "set it with `{}`",
+                migration.commands.configure("quota set")
+            ),
             Err(error) => error.to_string(),
         };
         let number = |bits: i64| f64::from_bits(bits.cast_unsigned()).to_string();

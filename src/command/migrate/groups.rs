@@ -88,7 +88,10 @@ pub async fn check(migration: &mut Migration) -> Result<(), Failure> {
             report.add(Level::Error, &subject, detail);
         }
         if Kind::of(&group) == Kind::Share {
-            let detail = "MirrorMaker does not copy a share group; before the switch, let it finish and set its position with `corelog group reset --share`";
+            let detail = format!(
+                "MirrorMaker does not copy a share group; before the switch, let it finish and set its position with `{}`",
+                migration.commands.reset(Kind::Share)
+            );
             report.add(Level::Warning, &subject, detail);
         }
         let copy = existing.iter().find(|copy| copy.group_id == name);
@@ -117,7 +120,8 @@ async fn compare_settings(migration: &mut Migration, name: &str) -> Result<(), F
         let copy = target.get(key);
         if !setting.is_default() && setting.differs_from(copy) {
             let difference = setting.contrast(key, copy);
-            let detail = format!("{difference}; see `corelog group settings`");
+            let command = migration.commands.configure("group settings");
+            let detail = format!("{difference}; change it with `{command}`");
             migration.report.add(Level::Warning, &subject, detail);
         }
     }

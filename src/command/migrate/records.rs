@@ -154,6 +154,8 @@ pub struct Position {
     pub skipped: u64,
     /// The records that it would receive although it is done with them.
     pub repeated: u64,
+    /// The offset in the target of the first record that it has not processed, if there is one.
+    pub first_needed: Option<i64>,
 }
 
 /// The result of comparing one partition.
@@ -176,6 +178,9 @@ impl Comparison {
             let is_received = target.is_some_and(|offset| offset >= position.target);
             position.skipped += u64::from(is_needed && !is_received);
             position.repeated += u64::from(is_received && !is_needed);
+            if is_needed {
+                position.first_needed = position.first_needed.into_iter().chain(target).min();
+            }
         }
     }
 

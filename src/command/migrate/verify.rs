@@ -10,6 +10,7 @@ use corelog_client::tokio::Client;
 use corelog_client::transport::PartitionOffsets;
 use corelog_mirror::Selection;
 
+use super::commands::Commands;
 use super::groups::{self, Group, Kind};
 use super::records::{Comparison, Position, Reader};
 use super::{Level, Migration, Report, access, topics};
@@ -140,7 +141,7 @@ async fn compare_topic(
 ) -> Result<(), Failure> {
     let (Some(log), Some(copy)) = (source.logs.get(topic), target.logs.get(topic)) else {
         return Err(Failure::new(
-            "missing in the target; create it with `corelog migrate check --create`",
+            "missing in the target; create it by running this command with check --create in place of verify",
         ));
     };
     let (source_topic, target_topic) = topics::compare(migration, topic).await?;
@@ -157,7 +158,7 @@ async fn compare_topic(
     let mut total = Comparison::default();
     for (range, copied) in log.committed.iter().zip(&copy.committed) {
         let partition = range.partition;
-        let (names, positions) = pair_offsets(topic, *copied, source, target, report);
+        let (groups, positions) = pair_offsets(topic, *copied, source, target);
         let mut comparison = Comparison {
             positions,
             ..Comparison::default()
@@ -172,14 +173,16 @@ async fn compare_topic(
             (comparison.compare_sequences(&mut originals, &mut copies, deleted)).await
         };
         let subject = format!("topic {topic}/{partition}");
-        if report.require(&subject, compared).is_none() {
-            continue;
+        let is_copied = report.require(&subject, compared).is_some();
+        for (group, position) in groups.iter().zip(comparison.positions) {
+            // The right offset is known only once the copy is complete.
+            let commands = is_copied.then_some(&migration.commands);
+            report_position(group, (topic, *copied), position, commands, report);
         }
-        total.equal += comparison.equal;
-        total.duplicates += comparison.duplicates;
-        total.expired += comparison.expired;
-        for (name, position) in names.iter().zip(comparison.positions) {
-            report_position(name, &format!("{topic}/{partition}"), position, report);
+        if is_copied {
+            total.equal += comparison.equal;
+            total.duplicates += comparison.duplicates;
+            total.expired += comparison.expired;
         }
     }
     let subject = format!("topic {topic}");
@@ -197,60 +200,76 @@ async fn compare_topic(
     Ok(())
 }
 
-/// Returns the groups of the source that have a valid offset in a partition of the target, and reports those that lack one.
+/// A group of the source that reads a partition.
+struct PairedGroup<'a> {
+    name: &'a str,
+    kind: Kind,
+    /// Without a valid offset in the target, its consumers would start where `auto.offset.reset` says, by default at the end.
+    has_valid_offset: bool,
+}
+
+/// Returns the groups of the source that have an offset for a partition in either cluster, and those offsets.
 fn pair_offsets<'a>(
     topic: &str,
     range: PartitionOffsets,
     source: &'a Snapshot,
     target: &Snapshot,
-    report: &mut Report,
-) -> (Vec<&'a str>, Vec<Position>) {
-    let partition = range.partition;
-    let key = (topic.to_owned(), partition);
-    let mut names = Vec::new();
+) -> (Vec<PairedGroup<'a>>, Vec<Position>) {
+    let key = (topic.to_owned(), range.partition);
+    let mut groups = Vec::new();
     let mut positions = Vec::new();
     for (name, group) in &source.groups {
-        let original = group.offsets.get(&key);
+        let original = group.offsets.get(&key).copied();
         let copy = target.groups.get(name);
         let copy = copy.filter(|copy| copy.kind == group.kind);
-        match copy.and_then(|copy| copy.offsets.get(&key)) {
-            Some(&offset) if (range.earliest..=range.latest).contains(&offset) => {
-                names.push(name.as_str());
-                positions.push(Position {
-                    // A group without an offset has processed nothing.
-                    source: original.copied().unwrap_or(0),
-                    target: offset,
-                    ..Position::default()
-                });
-            }
-            None if original.is_none() => {}
-            // Its consumers would start where `auto.offset.reset` says, by default at the end.
-            _ => {
-                let flag = match group.kind {
-                    Kind::Consumer => "",
-                    Kind::Share => " --share",
-                };
-                let detail = format!(
-                    "has no valid offset for {topic}/{partition} in the target; wait for MirrorMaker, or run \
-                     `corelog group reset {name}{flag} --topic {topic} --partition {partition} --to earliest`"
-                );
-                report.add(Level::Error, &format!("group {name}"), detail);
-            }
+        let copy = copy.and_then(|copy| copy.offsets.get(&key)).copied();
+        if original.is_none() && copy.is_none() {
+            continue;
         }
+        let valid = copy.filter(|offset| (range.earliest..=range.latest).contains(offset));
+        groups.push(PairedGroup {
+            name,
+            kind: group.kind,
+            has_valid_offset: valid.is_some(),
+        });
+        positions.push(Position {
+            // A group without an offset has processed nothing.
+            source: original.unwrap_or(0),
+            target: valid.unwrap_or(range.latest),
+            ..Position::default()
+        });
     }
-    (names, positions)
+    (groups, positions)
 }
 
-fn report_position(group: &str, partition: &str, position: Position, report: &mut Report) {
-    let subject = format!("group {group}");
-    if position.skipped > 0 {
+/// `commands` is `None` if the records differ, so that only a missing offset can be reported.
+fn report_position(
+    group: &PairedGroup<'_>,
+    (topic, range): (&str, PartitionOffsets),
+    position: Position,
+    commands: Option<&Commands>,
+    report: &mut Report,
+) {
+    let subject = format!("group {}", group.name);
+    let partition = format!("{topic}/{}", range.partition);
+    // MirrorMaker never translates an offset that precedes its first offset sync, so waiting alone may not help.
+    let mut remedy = String::from("let it reach the end in the source and wait for MirrorMaker");
+    if let Some(commands) = commands {
+        let offset = position.first_needed.unwrap_or(range.latest);
+        let reset = commands.reset_to((group.name, group.kind), (topic, range.partition), offset);
+        remedy += &format!(", or move it to the same record in the target with `{reset}`");
+    }
+    if !group.has_valid_offset {
+        let detail = format!("has no valid offset for {partition} in the target; {remedy}");
+        report.add(Level::Error, &subject, detail);
+    } else if commands.is_some() && position.skipped > 0 {
         let detail = format!(
-            "may skip {} of {partition} from offset {} in the target; let it reach the end in the source, or lower that offset with `corelog group reset`",
+            "may skip {} of {partition} from offset {} in the target; {remedy}",
             counted(position.skipped, "record"),
             position.target
         );
         report.add(Level::Error, &subject, detail);
-    } else if position.repeated > 0 {
+    } else if commands.is_some() && position.repeated > 0 {
         let records = counted(position.repeated, "record");
         let detail = format!("will receive {records} of {partition} again");
         report.add(Level::Warning, &subject, detail);

@@ -170,6 +170,8 @@ def find_differences(guide, source, target):
     findings, _ = guide.findings(VERIFY)
     for remedy in re.findall(r"group lagging: has no valid offset .* `corelog (.*)`", "\n".join(findings)):
         guide.run(remedy)
+    guide.expect(VERIFY)
+    commit(target, "lagging", [0] * PARTITIONS)
     guide.expect(VERIFY, "warning group lagging: will receive")
     with contextlib.closing(source.consumer("billing")) as member:
         member.subscribe(["orders"])
