@@ -20,6 +20,8 @@ DELETED = 100
 KEYS = 600
 ANY_PARTITION = -1
 WEEK_MS = "604800000"
+KAFKA_BROKERS = "kafka-1:9092,kafka-2:9092,kafka-3:9092"
+CORELOG_BROKERS = "corelog-1:9092,corelog-2:9092,corelog-3:9092"
 CHECK = "migrate check --source kafka --target corelog"
 VERIFY = "migrate verify --source kafka --target corelog"
 
@@ -32,7 +34,7 @@ class Guide:
         text = (ROOT / "docs/migration.md").read_text()
         (self.properties,) = re.findall(r"```properties\n(.*?)```", text, re.DOTALL)
         self.unused = set(re.findall(r"^ *corelog (.*)", "".join(re.findall(r"```sh\n(.*?)```", text, re.DOTALL)), re.MULTILINE))
-        self.addresses = {"kafka-1:9092": source.brokers, "corelog-1:9092": target.brokers}
+        self.addresses = {KAFKA_BROKERS: source.brokers, CORELOG_BROKERS: target.brokers}
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("CORELOG_")}
         self.environment["XDG_CONFIG_HOME"] = os.getcwd()
 
@@ -109,8 +111,8 @@ def fill(source):
 
 
 def create_topics(guide, source, target):
-    guide.run("profile create kafka -b kafka-1:9092")
-    guide.run("profile create corelog -b corelog-1:9092")
+    guide.run(f"profile create kafka -b {KAFKA_BROKERS}")
+    guide.run(f"profile create corelog -b {CORELOG_BROKERS}")
     guide.run("profile use corelog")
     refusals = ["error topic customers: .* refuses max.message.bytes", "error topic customers: .* refuses unclean.leader",
                 "error ACL Group:interns: corelog refuses", "error ACL User:alice: .* while a denial is refused"]
