@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use corelog_api::search::SearchScope;
-use corelog_api::trace::{GroupTrace, TraceEvent, TraceRequest, TracedMessage};
+use corelog_api::trace::{GroupTrace, TraceEvent, TraceRemedy, TraceRequest, TracedMessage};
 
 use super::check_own_topic;
 use super::dlq::parse_time;
@@ -78,6 +78,7 @@ pub fn run(arguments: &TraceArguments, output: &Output) -> Result<(), Failure> {
     let flags = arguments.connection.to_flags();
     let bar = output.progress(Some(100), Unit::Fraction);
     let mut notes = BTreeSet::new();
+    let mut suggested = BTreeSet::new();
     let mut printed = 0;
     let mut is_likely = false;
     'pages: for page in client.trace(topic, request) {
@@ -87,6 +88,13 @@ pub fn run(arguments: &TraceArguments, output: &Output) -> Result<(), Failure> {
         bar.set_position(page.progress.percent.into());
         for mut message in page.messages {
             add_connection_flags(&mut message, &flags);
+            if !output.is_json() {
+                // All messages behind a failed one have its remedies.
+                for group in &mut message.groups {
+                    let is_new = |remedy: &TraceRemedy| suggested.insert(remedy.command.clone());
+                    group.remedies.retain(is_new);
+                }
+            }
             bar.suspend(|| {
                 output.result(&message, |message| format_message(topic, message, &decoder))
             })?;

@@ -48,6 +48,9 @@ fn suggested_commands_unblock_the_message() {
         fixture.create_topic(topic, 1, json!({ "corelog.order": topic }));
         fixture.publish(topic, &[(KEY, "first"), (KEY, "second")]);
         fail(1);
+        let key = corelog_cluster::shell_quote(KEY.as_ref());
+        let traced = run(&fixture, &format!("corelog trace {topic} --key={key}"));
+        assert_eq!(traced.matches("group skip").count(), 1, "{traced}");
         follow_remedy(&fixture, topic, 1, "dlq redrive");
         fail(2);
         follow_remedy(&fixture, topic, 1, "group skip");
