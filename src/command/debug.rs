@@ -32,7 +32,7 @@ const ROOT: &str = "corelog-bundle";
 /// Subcommands of `debug`.
 #[derive(Debug, Subcommand)]
 pub enum DebugCommand {
-    /// Write the version, settings, health, drives, metrics and recent log of all brokers to an archive.
+    /// Write the version, settings, health, findings, drives, metrics and recent log of all brokers to an archive.
     Bundle(BundleArguments),
 }
 
@@ -64,6 +64,7 @@ impl Collected {
         }
         let drives = operations::list_drives(&DriveQuery::default());
         let latency = operations::describe_latency(&LatencyQuery::default());
+        collected.add(broker, "attention.json", &operations::list_findings());
         collected.add(broker, "broker.json", &operations::describe_diagnostics());
         collected.add(broker, "cluster.json", &operations::describe_cluster());
         collected.add(broker, "settings.json", &operations::describe_config());

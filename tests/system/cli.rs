@@ -500,6 +500,7 @@ fn debug_bundle_has_the_reports_of_the_brokers_that_respond() {
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
+    assert!(extract("*/attention.json").contains("findings"));
     assert!(extract("*/metrics.txt").contains("corelog_build_info"));
     assert!(extract("*/settings.json").contains("default_retention_ms"));
     let broker: Value = extract("*/broker.json").parse().unwrap();
