@@ -207,6 +207,9 @@ pub enum MetadataRecord {
         /// The voters to remove without a replacement. The removal of any other voter is canceled.
         #[cbor(n(2), decode_with = "bounded::<REPLICAS_MAX, _, _>")]
         retiring: Vec<LogId>,
+        /// Whether the topic's default durability becomes `one-disk` in the same change.
+        #[cbor(n(3), skip_if = "corelog_base::encoding::is_false")]
+        lowers_durability: bool,
     },
     /// Excludes a log that lost durable state from all quorums.
     #[n(17)]

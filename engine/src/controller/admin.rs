@@ -201,6 +201,7 @@ impl PendingCommand {
             AdminCommand::Reassign {
                 partition,
                 replicas,
+                ..
             } => {
                 let current = view.image.partition(*partition);
                 current.is_some_and(|current| current.target_brokers() == *replicas)
@@ -275,7 +276,8 @@ impl AdminCommand {
             Self::Reassign {
                 partition,
                 replicas,
-            } => reassignment::plan(*partition, replicas, view, out),
+                lowers_durability,
+            } => reassignment::plan(*partition, replicas, *lowers_durability, view, out),
             Self::CancelMoves { partition: id } => {
                 let partition = find_partition(*id, view)?;
                 let removals = cancelable_learners(partition, view).map(|learner| {
@@ -291,6 +293,7 @@ impl AdminCommand {
                             partition: *id,
                             order: Vec::new(),
                             retiring: Vec::new(),
+                            lowers_durability: false,
                         });
                 Ok(cancel_shrink.into_iter().chain(removals).collect())
             }

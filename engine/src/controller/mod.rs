@@ -91,7 +91,6 @@ pub use reassignment::validate_reassignment;
 pub use rebalance::{
     ModelBuilder, RebalancePlan, RebalancePlanner, RebalanceProgress, ReplicaMove, UsageChange,
 };
-pub use replication_factor::lower_default_durability;
 pub use restores::{
     RestoreOutcome, RestoreRequest, abort_restore, restore_topic, restored_id_prefix,
 };

@@ -104,6 +104,9 @@ pub enum AdminCommand {
         /// The target brokers, the preferred leader first.
         #[n(1)]
         replicas: Vec<BrokerId>,
+        /// Whether the topic's default durability becomes `one-disk`. That happens only if the reassignment starts.
+        #[cbor(n(2), skip_if = "crate::encoding::is_false")]
+        lowers_durability: bool,
     },
     /// Cancels pending replica removals, and moves whose new replica is still a learner.
     #[n(4)]

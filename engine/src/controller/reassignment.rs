@@ -6,6 +6,7 @@
 //! Invariants:
 //! 1. The whole target is validated before any record is proposed.
 //! 2. A reassignment never leaves fewer replicas than the topic's durability requires.
+//! 3. The durability is lowered only by the record that starts the reassignment.
 
 use alloc::format;
 use alloc::string::String;
@@ -19,7 +20,8 @@ use crate::ids::{BrokerId, PartitionId};
 use crate::metadata::{Image, MetadataRecord, Partition, REPLICAS_MAX, Replica, Votes};
 use crate::rejection::{DetailedRejection, Rejection};
 
-/// Validates `target` as the replica list of a partition, and returns the partition.
+/// Validates `target` as the replica list of a partition, and returns the partition. With `lowers_durability`, the list
+/// only needs to satisfy [`crate::metadata::Topic::lowest_durability`].
 ///
 /// # Errors
 /// - [`Rejection::UnknownTopicOrPartition`];
@@ -30,6 +32,7 @@ pub fn validate_reassignment<'a>(
     image: &'a Image,
     id: PartitionId,
     target: &[BrokerId],
+    lowers_durability: bool,
 ) -> Result<&'a Partition, DetailedRejection> {
     let found = image.topic(id.topic).zip(image.partition(id));
     let (topic, partition) = found.ok_or(Rejection::UnknownTopicOrPartition)?;
@@ -56,7 +59,11 @@ pub fn validate_reassignment<'a>(
             )));
         }
     }
-    let durability = topic.settings.durability;
+    let durability = if lowers_durability {
+        topic.lowest_durability()
+    } else {
+        topic.settings.durability
+    };
     let detail = if topic.is_cluster_wide() && count < partition.replication_factor() {
         format!(
             "cannot reduce the replication factor of internal topic {} from {} to {count}",
@@ -84,10 +91,11 @@ pub fn validate_reassignment<'a>(
 pub(super) fn plan<'a>(
     id: PartitionId,
     target: &[BrokerId],
+    lowers_durability: bool,
     view: &View<'a>,
     out: &mut Decisions<'a>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
-    let partition = validate_reassignment(view.image, id, target)?;
+    let partition = validate_reassignment(view.image, id, target, lowers_durability)?;
     let replicas = || partition.replicas.iter();
     let is_changing = |replica: &Replica| replica.votes.any() && replica.votes != Votes::ALL;
     if replicas().any(|replica| is_changing(replica) || is_obsolete(id, partition, replica, view)) {
@@ -142,6 +150,7 @@ pub(super) fn plan<'a>(
         partition: id,
         order: target.to_vec(),
         retiring: leaving.iter().map(|replica| replica.log_id).collect(),
+        lowers_durability,
     });
     Ok(records)
 }

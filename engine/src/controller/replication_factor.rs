@@ -264,19 +264,6 @@ fn completion(image: &Image, topic: &Topic, target: u8, factor: usize) -> Metada
     }
 }
 
-/// The record that lets the partitions of a topic be reassigned to one replica each. `None` if they already can be,
-/// or if the topic is internal or its settings ask for more replicas.
-pub fn lower_default_durability(topic: &Topic) -> Option<MetadataRecord> {
-    let settings = &topic.settings;
-    let wants_replicas = topic.internal
-        || settings.explicit.contains(Setting::Durability)
-        || settings.integer(Setting::MinInsyncReplicas) > 1;
-    if wants_replicas || settings.durability == Durability::OneDisk {
-        return None;
-    }
-    Some(with_durability(topic, Durability::OneDisk))
-}
-
 fn with_durability(topic: &Topic, durability: Durability) -> MetadataRecord {
     let mut settings = topic.settings.clone();
     settings.durability = durability;

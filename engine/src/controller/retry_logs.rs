@@ -65,7 +65,7 @@ fn follow_source<'a>(
         && out.learners_left > 0
         && !changes_pool()
         // If a broker is unavailable or full, the next scan tries again.
-        && let Ok(records) = reassignment::plan(id, &source.target_brokers(), view, out)
+        && let Ok(records) = reassignment::plan(id, &source.target_brokers(), false, view, out)
         && !records.is_empty()
     {
         out.propose(records);

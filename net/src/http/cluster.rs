@@ -258,6 +258,7 @@ pub fn admin_command(
         } => AdminCommand::Reassign {
             partition: resolve_partition(*partition)?,
             replicas: replicas.iter().copied().map(broker).collect(),
+            lowers_durability: false,
         },
         ClusterChange::Unpin { partition, .. } => {
             AdminCommand::Unpin(resolve_partition(*partition)?)

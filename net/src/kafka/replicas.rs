@@ -133,17 +133,28 @@ fn code_and_message(outcome: Outcome) -> (ErrorCode, Option<WireString>) {
     }
 }
 
+/// How far a reassignment may change the number of replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Resize {
+    /// The number must stay the same (KIP-860).
+    Forbidden,
+    /// Any number that the topic's durability allows.
+    Allowed,
+    /// Also one replica, for which the topic's default durability becomes `one-disk`.
+    LowersDurability,
+}
+
 /// Returns the admin command that assigns a partition to `target`, or cancels its reassignment if
 /// `target` is `None`.
 ///
 /// # Errors
 /// Those of [`validate_reassignment`]; `NO_REASSIGNMENT_IN_PROGRESS` if there is nothing to cancel;
-/// `INVALID_REPLICATION_FACTOR` if the number of replicas changes without `allow_resize` (KIP-860).
+/// `INVALID_REPLICATION_FACTOR` if the number of replicas changes despite [`Resize::Forbidden`].
 pub fn reassignment_command(
     image: &Image,
     id: PartitionId,
     target: Option<&[i32]>,
-    allow_resize: bool,
+    resize: Resize,
 ) -> Result<AdminCommand, (ErrorCode, String)> {
     let Some(target) = target else {
         return if is_reassigning(image.partition(id).ok_or_else(unknown_partition)?) {
@@ -165,10 +176,11 @@ pub fn reassignment_command(
         u32::try_from(node).map(BrokerId).map_err(error)
     };
     let replicas: Vec<_> = target.iter().map(broker).collect::<Result<_, _>>()?;
-    let current = validate_reassignment(image, id, &replicas)
+    let lowers_durability = resize == Resize::LowersDurability;
+    let current = validate_reassignment(image, id, &replicas, lowers_durability)
         .map_err(to_kafka_error)?
         .replication_factor();
-    if !allow_resize && current != replicas.len() {
+    if resize == Resize::Forbidden && current != replicas.len() {
         return Err((
             ErrorCode::INVALID_REPLICATION_FACTOR,
             format!(
@@ -180,6 +192,7 @@ pub fn reassignment_command(
     Ok(AdminCommand::Reassign {
         partition: id,
         replicas,
+        lowers_durability,
     })
 }
 

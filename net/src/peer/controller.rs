@@ -186,6 +186,7 @@ pub(super) mod tests {
             AdminCommand::Reassign {
                 partition,
                 replicas: vec![to, from],
+                lowers_durability: false,
             },
         ];
         let request = ControlRequest::Handover { epoch, to: LOG };

@@ -224,12 +224,15 @@ impl Image {
         id: PartitionId,
         order: &[BrokerId],
         retiring: &[LogId],
+        lowers_durability: bool,
     ) -> Result<Applied, ApplyError> {
-        let required = self
-            .topic(id.topic)
-            .map(|topic| topic.settings.durability.min_replicas());
-        let found = self.partition_mut(id).zip(required);
-        let (partition, required) = found.ok_or(ApplyError::UnknownPartition(id))?;
+        let found = self.topic(id.topic).zip(self.partition(id));
+        let (topic, partition) = found.ok_or(ApplyError::UnknownPartition(id))?;
+        let mut settings = topic.settings.clone();
+        if lowers_durability {
+            settings.durability = topic.lowest_durability();
+        }
+        let required = settings.durability.min_replicas();
         let may_retire = |log: &LogId| {
             let is_settled =
                 |replica: &Replica| replica.votes == Votes::ALL && replica.replaces.is_none();
@@ -260,8 +263,16 @@ impl Image {
         changed
             .replicas
             .sort_by_key(|replica| rank(replica).unwrap_or(usize::MAX));
-        *partition = changed;
-        Ok(Applied::Replicas(id))
+        let lowered = if settings.durability == topic.settings.durability {
+            Applied::Nothing
+        } else {
+            self.change_topic(id.topic, topic.tag(), &settings, &[])?
+        };
+        if let Some(partition) = self.partition_mut(id) {
+            *partition = changed;
+        }
+        let parts = [lowered.parts(), &[Applied::Replicas(id)]].concat();
+        Ok(Applied::from_parts(parts))
     }
 
     /// Removes a replica, which must not be a voter.

@@ -218,7 +218,8 @@ impl Image {
                 partition,
                 order,
                 retiring,
-            } => self.reassign(*partition, order, retiring),
+                lowers_durability,
+            } => self.reassign(*partition, order, retiring, *lowers_durability),
             MetadataRecord::LogMarkedLost {
                 partition,
                 log_id,

@@ -4,7 +4,7 @@ use corelog_base::ids::TopicId;
 use minicbor::{Decode, Encode};
 
 use super::{Image, Partition, Topic};
-use crate::{ClusterSetting, Setting};
+use crate::{ClusterSetting, Durability, Setting};
 
 /// Whether the controller is moving replicas to even out the brokers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -74,5 +74,20 @@ impl Topic {
     pub fn min_replication_factor(&self) -> usize {
         let factors = self.partitions.iter().map(Partition::replication_factor);
         factors.min().unwrap_or(0)
+    }
+}
+
+impl Topic {
+    /// The durability to which a reassignment may lower the topic: `one-disk`, unless the topic is internal or its
+    /// settings ask for more replicas.
+    pub fn lowest_durability(&self) -> Durability {
+        let wants_replicas = self.internal
+            || self.settings.explicit.contains(Setting::Durability)
+            || self.settings.integer(Setting::MinInsyncReplicas) > 1;
+        if wants_replicas {
+            self.settings.durability
+        } else {
+            Durability::OneDisk
+        }
     }
 }

@@ -301,7 +301,7 @@ fn start<'a>(
     }
     let brokers = partition.target_brokers().into_iter();
     let brokers = Vec::from_iter(brokers.map(|broker| if broker == from { to } else { broker }));
-    let Ok(records) = reassignment::plan(planned.partition, &brokers, view, out) else {
+    let Ok(records) = reassignment::plan(planned.partition, &brokers, false, view, out) else {
         return Outcome::GivenUp;
     };
     out.propose(records);

@@ -109,6 +109,7 @@ fn two_zone_durability_never_has_two_voters_in_a_zone() {
         AdminCommand::Reassign {
             partition,
             replicas: [1, 2].map(BrokerId).into(),
+            lowers_durability: false,
         },
         AdminCommand::RaiseReplication {
             topic: partition.topic,

@@ -77,7 +77,8 @@ fn replica_moves_into_the_zone_unless_it_is_pinned() {
             world,
             AdminCommand::Reassign {
                 partition,
-                replicas
+                replicas,
+                lowers_durability: false,
             }
         ));
         set_topic_config(world, partition.topic, "corelog.leader.zone", "d");

@@ -70,6 +70,7 @@ fn random_action(world: &mut World, fault: &mut Option<BrokerFault>) {
                 AdminCommand::Reassign {
                     partition,
                     replicas: replicas.collect(),
+                    lowers_durability: false,
                 }
             } else if world.random(3) > 0 {
                 AdminCommand::MoveReplica {

@@ -6,7 +6,7 @@ use super::three_brokers;
 use super::world::World;
 use crate::controller::AdminCommand;
 use crate::ids::{BrokerId, PartitionId};
-use crate::metadata::{MetadataRecord, Votes};
+use crate::metadata::{Durability, MetadataRecord, Votes};
 use crate::partition::protocol::ControlRequest;
 use crate::rejection::Rejection;
 
@@ -15,6 +15,7 @@ fn reassign(world: &mut World, partition: PartitionId, target: &[u32]) -> Result
     let id = world.submit(AdminCommand::Reassign {
         partition,
         replicas,
+        lowers_durability: false,
     });
     world.run_until(60_000, |world| world.responses.contains_key(&id));
     world.responses[&id]
@@ -83,8 +84,41 @@ fn reassignment_does_not_lower_durability() {
         partition: id,
         order: Vec::new(),
         retiring: [2, 3].map(|broker| world.log_on(id, broker)).to_vec(),
+        lowers_durability: false,
     };
     assert!(world.image.clone().apply(&stale).is_err());
+}
+
+#[test]
+fn durability_is_lowered_only_together_with_a_reassignment() {
+    let mut world = World::new(&["a", "b", "c", "a"]);
+    let id = world.create_topic("orders", &[&[1, 2, 3]])[0];
+    world.run(1_000);
+    world.kill(4, true);
+    world.run(30_000);
+    for (broker, expected) in [(4, Durability::TwoZones), (2, Durability::OneDisk)] {
+        // A record whose reassignment is rejected when it is applied changes nothing.
+        let stale = MetadataRecord::ReplicasReassigned {
+            partition: id,
+            order: Vec::new(),
+            retiring: [1, 2, 3].map(|broker| world.log_on(id, broker)).to_vec(),
+            lowers_durability: true,
+        };
+        let mut image = world.image.clone();
+        assert!(image.apply(&stale).is_err());
+        assert_eq!(image, world.image);
+
+        let command = world.submit(AdminCommand::Reassign {
+            partition: id,
+            replicas: [BrokerId(broker)].into(),
+            lowers_durability: true,
+        });
+        world.run_until(60_000, |world| world.responses.contains_key(&command));
+        assert_eq!(world.responses[&command].is_ok(), broker == 2);
+        let topic = world.image.topic(id.topic).unwrap();
+        assert_eq!(topic.settings.durability, expected);
+    }
+    assert_settles_on(&mut world, id, &[2]);
 }
 
 #[test]

@@ -136,7 +136,8 @@ fn reassign(world: &mut World, partition: PartitionId, brokers: [u32; 3]) {
         world,
         AdminCommand::Reassign {
             partition,
-            replicas
+            replicas,
+            lowers_durability: false,
         }
     ));
 }

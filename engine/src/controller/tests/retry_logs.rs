@@ -53,6 +53,7 @@ fn reassign(partition: PartitionId, brokers: &[u32]) -> AdminCommand {
     AdminCommand::Reassign {
         partition,
         replicas: brokers.iter().copied().map(BrokerId).collect(),
+        lowers_durability: false,
     }
 }
 

@@ -182,7 +182,7 @@ fn replica_record() -> impl Strategy<Value = MetadataRecord> {
         2 => log().prop_map(|(partition, log_id)| MetadataRecord::ReplicaRemoved { partition, log_id }),
         1 => log().prop_map(|(partition, log_id)| MetadataRecord::LogMarkedLost { partition, log_id, keeps_last_voter: false }),
         2 => (log(), broker()).prop_map(|((partition, log_id), first)| {
-            MetadataRecord::ReplicasReassigned { partition, order: [first].into(), retiring: [log_id].into() }
+            MetadataRecord::ReplicasReassigned { partition, order: [first].into(), retiring: [log_id].into(), lowers_durability: false }
         }),
         1 => loss.prop_map(MetadataRecord::LossAccepted),
         1 => (broker(), any::<bool>()).prop_map(|(broker, is_set)| {

@@ -132,6 +132,7 @@ fn initial_records() -> Vec<MetadataRecord> {
             partition,
             order: vec![broker],
             retiring: vec![],
+            lowers_durability: false,
         },
         Record::ReplicaAdded {
             partition,

@@ -6,7 +6,7 @@ use corelog_wire::ErrorCode;
 
 use super::Cluster;
 use crate::kafka::replicas::{
-    ElectionKind, election_command, ongoing_reassignment, reassignment_command,
+    ElectionKind, Resize, election_command, ongoing_reassignment, reassignment_command,
 };
 
 /// The admin command or the error code.
@@ -32,13 +32,8 @@ fn cluster() -> (Cluster, PartitionId) {
 #[test]
 fn invalid_reassignments_return_specific_errors() {
     let (cluster, id) = cluster();
-    let reassign = |brokers, may_resize| {
-        command_or_code(reassignment_command(
-            &cluster.image,
-            id,
-            brokers,
-            may_resize,
-        ))
+    let reassign = |brokers, resize| {
+        command_or_code(reassignment_command(&cluster.image, id, brokers, resize))
     };
     for (target, code) in [
         (&[3, 3][..], ErrorCode::INVALID_REPLICA_ASSIGNMENT),
@@ -48,11 +43,15 @@ fn invalid_reassignments_return_specific_errors() {
         (&[], ErrorCode::INVALID_REPLICA_ASSIGNMENT),
         (&[3], ErrorCode::INVALID_REPLICATION_FACTOR),
     ] {
-        assert_eq!(reassign(Some(target), true), Err(code), "{target:?}");
+        assert_eq!(
+            reassign(Some(target), Resize::Allowed),
+            Err(code),
+            "{target:?}"
+        );
     }
-    let resized = reassign(Some(&[3, 4, 5]), false);
+    let resized = reassign(Some(&[3, 4, 5]), Resize::Forbidden);
     assert_eq!(resized, Err(ErrorCode::INVALID_REPLICATION_FACTOR));
-    let canceled = reassign(None, true);
+    let canceled = reassign(None, Resize::Allowed);
     assert_eq!(canceled, Err(ErrorCode::NO_REASSIGNMENT_IN_PROGRESS));
 }
 
@@ -71,8 +70,14 @@ fn ongoing_reassignment_is_listed_and_cancelable() {
         (moving.adding_replicas, moving.removing_replicas),
         (vec![6], vec![5])
     );
-    let reassign =
-        |brokers| command_or_code(reassignment_command(&cluster.image, id, brokers, true));
+    let reassign = |brokers| {
+        command_or_code(reassignment_command(
+            &cluster.image,
+            id,
+            brokers,
+            Resize::Allowed,
+        ))
+    };
     assert_eq!(
         reassign(None),
         Ok(AdminCommand::CancelMoves { partition: id })

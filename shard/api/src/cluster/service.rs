@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use corelog_control::QuorumDescription;
 use corelog_engine::catalog::Catalog;
-use corelog_engine::controller::{self, AdminCommand, RebalancePlan, RebalanceProgress};
+use corelog_engine::controller::{AdminCommand, RebalancePlan, RebalanceProgress};
 use corelog_engine::failover::WINDOW_MS;
-use corelog_engine::ids::{BrokerId, CoreIndex, LeaderEpoch, PartitionId, TopicId};
+use corelog_engine::ids::{BrokerId, CoreIndex, LeaderEpoch, PartitionId};
 use corelog_engine::metadata::Image;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::Action;
@@ -110,32 +110,6 @@ impl Cluster<'_> {
         self.service.catalog_for(Action::AlterCluster, |catalog| {
             self.service.shard.image(|image| plan(catalog, image))
         })
-    }
-
-    /// Prepares the reassignment of `partitions` partitions of a topic to one replica each. If the topic has no
-    /// others, its default durability becomes that of a topic created with one replica.
-    pub async fn lower_default_durability(
-        self,
-        id: TopicId,
-        partitions: usize,
-    ) -> Result<(), DetailedRejection> {
-        self.service.authorize(Action::AlterCluster)?;
-        let plan = move |image: &Image| {
-            let topic = image.topic(id);
-            topic
-                .filter(|topic| topic.partitions.len() == partitions)
-                .and_then(controller::lower_default_durability)
-        };
-        let shard = &self.service.shard;
-        if shard.image(plan).is_none() {
-            return Ok(());
-        }
-        let name = self.service.audit_name(id);
-        let resource = format!("topic {name} corelog.durability=one-disk");
-        let committed = shard.commit_metadata(move |image, _| Ok(Vec::from_iter(plan(image))));
-        self.service
-            .audited("alter_topic", resource, committed)
-            .await
     }
 
     /// The replication progress of the metadata log. Times out if no controller has a quorum.
@@ -254,10 +228,14 @@ impl Cluster<'_> {
             AdminCommand::Reassign {
                 partition,
                 replicas,
-            } => (
-                "reassign",
-                format!("{} to brokers {:?}", name(partition), ids(replicas)),
-            ),
+                lowers_durability,
+            } => {
+                let mut resource = format!("{} to brokers {:?}", name(partition), ids(replicas));
+                if *lowers_durability {
+                    resource += ", corelog.durability=one-disk";
+                }
+                ("reassign", resource)
+            }
             AdminCommand::Unpin(partition) => ("unpin", name(partition)),
             AdminCommand::CancelMoves { partition } => ("cancel_moves", name(partition)),
             AdminCommand::Cordon { broker, cordoned } => (

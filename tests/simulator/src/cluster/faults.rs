@@ -447,6 +447,7 @@ impl World {
         self.submit_command(AdminCommand::Reassign {
             partition,
             replicas,
+            lowers_durability: false,
         })
     }
 

@@ -11,14 +11,14 @@ use corelog_engine::metadata::{Image, Topic};
 use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_net::kafka::error_code;
 use corelog_net::kafka::replicas::{
-    ElectionKind, election_command, election_result, ongoing_reassignment, reassignment_command,
-    reassignment_result, to_kafka_error,
+    ElectionKind, Resize, election_command, election_result, ongoing_reassignment,
+    reassignment_command, reassignment_result, to_kafka_error,
 };
 use corelog_wire::{
     AlterPartitionReassignmentsRequest, AlterPartitionReassignmentsResponse, ElectLeadersRequest,
     ElectLeadersResponse, ErrorCode, ListPartitionReassignmentsRequest,
-    ListPartitionReassignmentsResponse, OngoingTopicReassignment, ReassignableTopicResponse,
-    ReplicaElectionResult, WireString,
+    ListPartitionReassignmentsResponse, OngoingTopicReassignment, ReassignableTopic,
+    ReassignableTopicResponse, ReplicaElectionResult, WireString,
 };
 
 use crate::kafka::call::Call;
@@ -112,29 +112,10 @@ pub(crate) async fn reassign(
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
     let may_resize = request.allow_replication_factor_change;
-    let plan = |_: Catalog<'_>, image: &Image| {
-        let topics = request.topics.iter().map(|topic| {
-            let commands = topic.partitions.iter().map(|partition| {
-                let broker = |node: &i32| call.addressing.broker(*node);
-                let nodes = partition.replicas.as_ref();
-                let target: Option<Vec<i32>> =
-                    nodes.map(|nodes| nodes.iter().map(broker).collect());
-                let index = partition.partition_index;
-                let command = find_partition(call, &topic.name, index)
-                    .and_then(|id| reassignment_command(image, id, target.as_deref(), may_resize));
-                (index, command)
-            });
-            (topic.name.clone(), commands.unzip())
-        });
-        topics.collect::<Vec<TopicCommands>>()
-    };
-    if may_resize {
-        let planned = call.service.cluster().plan_commands(plan);
-        for topic in planned.unwrap_or_default() {
-            allow_single_replicas(call, topic).await;
-        }
-    }
-    let planned = call.service.cluster().plan_commands(plan);
+    let planned = call.service.cluster().plan_commands(|_, image| {
+        let plan = |topic| plan_reassignments(call, image, topic, may_resize);
+        Vec::from_iter(request.topics.iter().map(plan))
+    });
     let mut response = AlterPartitionReassignmentsResponse {
         allow_replication_factor_change: may_resize,
         ..AlterPartitionReassignmentsResponse::default()
@@ -166,19 +147,53 @@ pub(crate) async fn reassign(
     response
 }
 
-/// Lowers the default durability of a topic if that alone rejects all its reassignments. Kafka has no replication
-/// factor other than these assignments, so its tools cannot state more clearly that they want one replica.
-async fn allow_single_replicas(call: &Call, (name, (indexes, commands)): TopicCommands) {
-    let lacks_replicas =
-        |command| matches!(command, Err((ErrorCode::INVALID_REPLICATION_FACTOR, _)));
-    if commands.into_iter().all(lacks_replicas)
-        && let Ok(id) = find_partition(call, &name, 0)
+fn plan_reassignments(
+    call: &Call,
+    image: &Image,
+    topic: &ReassignableTopic,
+    may_resize: bool,
+) -> TopicCommands {
+    let resize = if !may_resize {
+        Resize::Forbidden
+    } else if asks_for_one_replica(call, image, topic) {
+        Resize::LowersDurability
+    } else {
+        Resize::Allowed
+    };
+    let commands = topic.partitions.iter().map(|partition| {
+        let broker = |node: &i32| call.addressing.broker(*node);
+        let nodes = partition.replicas.as_ref();
+        let target: Option<Vec<i32>> = nodes.map(|nodes| nodes.iter().map(broker).collect());
+        let index = partition.partition_index;
+        let command = find_partition(call, &topic.name, index)
+            .and_then(|id| reassignment_command(image, id, target.as_deref(), resize));
+        (index, command)
+    });
+    let (indexes, mut commands): (Vec<_>, Vec<_>) = commands.unzip();
+    // The durability belongs to the whole topic, so one invalid assignment rejects all that would lower it.
+    if resize == Resize::LowersDurability
+        && let Some(error) = commands.iter().find(|command| command.is_err()).cloned()
     {
-        let partitions = BTreeSet::from_iter(indexes).len();
-        let cluster = call.service.cluster();
-        // After a failure the reassignments are still rejected, with the remedy.
-        let _ = cluster.lower_default_durability(id.topic, partitions).await;
+        commands.fill(error);
     }
+    (topic.name.clone(), (indexes, commands))
+}
+
+/// Whether the request assigns one replica to each partition of a topic whose durability requires more. Kafka has no
+/// replication factor other than these assignments, so its tools cannot state more clearly that they want one replica.
+fn asks_for_one_replica(call: &Call, image: &Image, requested: &ReassignableTopic) -> bool {
+    let first = find_partition(call, &requested.name, 0).ok();
+    let Some(topic) = first.and_then(|id| image.topic(id.topic)) else {
+        return false;
+    };
+    let mut indexes = BTreeSet::new();
+    for partition in &requested.partitions {
+        if partition.replicas.as_ref().map(Vec::len) != Some(1) {
+            return false;
+        }
+        indexes.insert(partition.partition_index);
+    }
+    indexes.len() == topic.partitions.len() && topic.settings.durability.min_replicas() > 1
 }
 
 /// ListPartitionReassignments.

@@ -97,6 +97,7 @@ fn removal_waits_for_a_lagging_replica(world: &mut World, variant: u64) -> Check
     let command = AdminCommand::Reassign {
         partition,
         replicas,
+        lowers_durability: false,
     };
     let is_shrinking = |world: &World| {
         world

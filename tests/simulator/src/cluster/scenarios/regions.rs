@@ -118,6 +118,7 @@ fn replica_moves_to_the_leader_zone(world: &mut World, _: u64) -> CheckResult {
     let reassign = AdminCommand::Reassign {
         partition,
         replicas,
+        lowers_durability: false,
     };
     world.submit_until(&[reassign], "the zone loses its replica", |world| {
         !has_replica(world)
