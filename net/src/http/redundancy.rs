@@ -31,8 +31,10 @@ pub fn quorum_problem(view: &ClusterView) -> Option<String> {
 
 /// All topics, with those of users first, so that a [`PartitionSample`] has names that an operator knows.
 pub(super) fn user_topics_first(image: &Image) -> impl Iterator<Item = &Topic> {
-    let users = image.topics().filter(|topic| !topic.internal);
-    users.chain(image.topics().filter(|topic| topic.internal))
+    // To the broker, MirrorMaker's topics are ordinary ones.
+    let is_internal = |topic: &&Topic| topic.internal || topic.name.ends_with(".internal");
+    let users = image.topics().filter(move |topic| !is_internal(topic));
+    users.chain(image.topics().filter(is_internal))
 }
 
 /// Counts partitions, and keeps the first of them for a message.

@@ -203,6 +203,31 @@ fn broker_cannot_be_stopped_while_it_is_needed_or_could_not_start() {
 }
 
 #[test]
+fn examples_name_the_topics_of_mirror_maker_last() {
+    let (mut image, mut view) = cluster(&["a", "b", "c"]);
+    let mut ids = (100_u128..).map(u128::to_be_bytes);
+    let mut next_id = || ids.next().unwrap();
+    for name in ["mm2-status.old.internal", "payments"] {
+        let request = TopicRequest {
+            tenant: DEFAULT_TENANT.into(),
+            name: name.into(),
+            partitions: 1,
+            replication_factor: -1,
+            ..TopicRequest::default()
+        };
+        let defaults = TopicDefaults::default();
+        let plan = controller::create_topic(&image, &request, &defaults, &mut next_id);
+        for record in plan.unwrap().records {
+            image.apply(&record).unwrap();
+        }
+    }
+    view.disk_levels
+        .extend([1, 2, 3].map(|id| (BrokerId(id), DiskLevel::Full)));
+    let health = evaluate(&image, &view).to_string();
+    assert!(health.contains("orders-0, payments-0, mm2-"), "{health}");
+}
+
+#[test]
 fn full_followers_make_a_partition_unavailable() {
     let (image, mut view) = cluster(&["a", "b", "c"]);
     view.disk_levels
