@@ -3,8 +3,8 @@
 use corelog_batch::KeyHash;
 use corelog_harness::kafka::Connection;
 use corelog_steps::delivery::payloads;
-use corelog_steps::placement::{PUBLISH, TOPIC, disputed_keys, partition};
-use corelog_wire::{ErrorCode, MetadataRequest, MetadataRequestTopic};
+use corelog_steps::placement::{PUBLISH, TOPIC, disputed_keys, grow_completely, partition};
+use corelog_wire::{DescribeGroupsRequest, ErrorCode, MetadataRequest, MetadataRequestTopic};
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
@@ -94,6 +94,24 @@ fn partitioner_must_be_named_if_the_stored_keys_fit_none_or_several() {
         let named = json!({ "corelog.order": "key", "corelog.partitioner": "crc32" });
         fixture.call("PATCH", TOPIC, &json!({ "settings": named }));
     }
+}
+
+#[test]
+fn single_partition_with_keys_grows_only_with_a_named_partitioner() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
+    fixture.publish("t", &[("key", "stored")]);
+    let growth = json!({ "partitions": 6 });
+    let (_, problem) = fixture.request("PATCH", TOPIC, &growth);
+    let detail = problem["detail"].as_str().unwrap_or_default();
+    assert!(detail.contains("set corelog.partitioner"), "{problem}");
+
+    let named = json!({ "settings": { "corelog.partitioner": "crc32" } });
+    fixture.call("PATCH", TOPIC, &named);
+    grow_completely(&fixture, 6);
+    let mut keys = disputed_keys(6);
+    fixture.publish("t", &[(&keys.next().unwrap(), "test")]);
+    assert_eq!(publish_with(&fixture, KeyHash::Crc32, keys.take(30)), 0);
 }
 
 fn reset_to_group(fixture: &Fixture, group: &str, source: &str, share: bool) -> (u16, Value) {

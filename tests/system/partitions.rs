@@ -93,12 +93,12 @@ fn stale_publishes_are_rejected_or_recognized_as_duplicates() {
 
 #[test]
 fn paused_partition_lets_only_an_idempotent_producer_retry() {
-    check_retries_during_a_pause("-c corelog.order=key");
+    check_retries_during_a_pause("-c corelog.order=key -c corelog.partitioner=murmur2");
 }
 
 #[test]
 fn paused_versioned_partition_lets_only_an_idempotent_producer_retry() {
-    check_retries_during_a_pause("-c corelog.order=version");
+    check_retries_during_a_pause("-c corelog.order=version -c corelog.partitioner=murmur2");
 }
 
 #[test]

@@ -274,11 +274,10 @@ fn kcat(fixture: &Fixture, keys: &[String], arguments: &[&str]) -> Output {
 
 #[test]
 #[ignore = "requires kcat"]
-fn default_librdkafka_keeps_working_when_one_partition_grows() {
+fn default_librdkafka_keeps_working_when_an_empty_topic_grows() {
     let fixture = Fixture::standalone();
     create_ordered(&fixture, 1);
     let keys = Vec::from_iter((0..100).map(|number| format!("k{number}")));
-    assert!(kcat(&fixture, &keys, &[]).status.success());
     grow_completely(&fixture, 4);
 
     // With old metadata, it sends a key to the partition that murmur2 happens to choose. That must decide nothing.

@@ -45,7 +45,8 @@ impl StoredKeys {
             |hash: KeyHash| format!("{} fit {} ({})", fitting(hash), hash.name(), hash.client());
         let detail = format!(
             "the stored records do not show which partitioner the producers use: of {total} recent keys, {}; set \
-             corelog.partitioner to theirs in the same change, or to client for a custom one",
+             corelog.partitioner to theirs before or in this change, or to client for a custom one. HTTP and corelog's \
+             own clients follow any of the three",
             KeyHash::ALL.map(describe).join(", ")
         );
         Err(DetailedRejection::new(Rejection::InvalidConfig, detail))

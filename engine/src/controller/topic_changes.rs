@@ -43,7 +43,7 @@ pub struct TopicChange {
     pub mirrored: Option<MirroredPartitions>,
     /// The brokers of each new partition, leader first. If empty, the controller chooses them.
     pub assignments: Vec<Vec<i32>>,
-    /// The topic's recent keys, if the change starts to check keys and names no partitioner.
+    /// The topic's recent keys, if the change starts to check keys or splits the only partition, and names no partitioner.
     pub stored_keys: Option<StoredKeys>,
     /// If set, the change is rejected unless the topic still has this tag.
     pub expected: Option<TopicTag>,

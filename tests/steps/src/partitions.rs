@@ -53,10 +53,7 @@ pub fn key_of(partition: u32, count: u32) -> String {
 
 /// Requests `total` partitions until the topic has them.
 pub fn grow(fixture: &Fixture<impl Deployment>, total: u64) {
-    wait::until("the partitions are added", || {
-        fixture.request("PATCH", "/v1/topics/t", &json!({ "partitions": total }));
-        fixture.get("/v1/topics/t")["partitions"] == total
-    });
+    crate::delivery::growth::grow(fixture, "t", total);
 }
 
 pub fn commit(

@@ -9,11 +9,16 @@ use crate::deployment::Deployment;
 
 pub const KEYS: usize = 40;
 
-/// Requests `total` partitions until the topic has them.
+/// Requests `total` partitions until the topic has them. Names murmur2 if the stored keys do not show their partitioner.
 pub fn grow(fixture: &Fixture<impl Deployment>, topic: &str, total: u64) {
     let path = format!("/v1/topics/{topic}");
     wait::until("the partitions are added", || {
-        fixture.request("PATCH", &path, &json!({ "partitions": total }));
+        let (_, response) = fixture.request("PATCH", &path, &json!({ "partitions": total }));
+        if response["type"] == "invalid_config" {
+            let settings = json!({ "corelog.partitioner": "murmur2" });
+            let named = json!({ "partitions": total, "settings": settings });
+            fixture.request("PATCH", &path, &named);
+        }
         fixture.get(&path)["partitions"] == total
     });
 }

@@ -1,4 +1,4 @@
-//! Samples the newest keys of a topic that is about to check keys, so that they select its partitioner.
+//! Samples the newest keys of a topic that is about to check keys or to get a second partition, so that they select its partitioner.
 //!
 //! The reads use the broker's authority, because a change of settings needs no Read access. No key reaches the client.
 
@@ -68,19 +68,23 @@ impl Topics<'_> {
         Ok(Some(keys))
     }
 
-    /// Whether the change makes the topic check keys, and leaves their partitioner open.
+    /// Whether the change lets the next keys choose the partitioner of the topic.
     async fn starts_detection(self, change: &TopicChange) -> Result<bool, DetailedRejection> {
         let names = [Setting::Order.name(), Setting::Partitioner.name()];
         let mut settings = change.settings.iter();
         let is_relevant = settings.any(|(name, _)| names.contains(&name.as_str()));
-        // A mirror follows its source.
-        let is_unchecked = |topic: &Topic| {
-            let enforced = topic.settings.enforced_hashes(topic.slot_map.is_some());
-            enforced.is_none() && topic.settings.mirror_source().is_none()
+        let starts_checks = |topic: &Topic| {
+            match topic.settings.enforced_hashes(topic.slot_map.is_some()) {
+                None => is_relevant,
+                // The checks of a single partition have excluded no partitioner.
+                Some(_) => topic.partition_count() == 1 && change.partitions.is_some(),
+            }
         };
+        // A mirror follows its source.
+        let is_concerned =
+            |topic: &Topic| topic.settings.mirror_source().is_none() && starts_checks(topic);
         let shard = &self.service.shard;
-        if !is_relevant || !shard.image(|image| image.topic(change.topic).is_some_and(is_unchecked))
-        {
+        if !shard.image(|image| image.topic(change.topic).is_some_and(is_concerned)) {
             return Ok(false);
         }
         let preview = TopicChange {
