@@ -137,6 +137,7 @@ fn share_group_continues_from_a_consumer_group_and_back_in_three_zones() {
     let (status, reset) = reset_to_group(&fixture, "new", "old", true);
     assert_eq!(status, 200, "{reset}");
     assert!(reset["warnings"].to_string().contains("In 1 partition(s)"));
+    assert!(reset["warnings"].to_string().contains("lag monitor"));
     let mut leased = fixture.lease("new", "t", 3);
     leased.sort_by_key(|message| message["payload"].to_string());
     assert_eq!(payloads(&leased), ["b", "c", "d"]);

@@ -190,9 +190,15 @@ pub fn check_source(
         );
         return Err(Problem::rejected(Rejection::NonEmptyGroup).with_detail(detail));
     };
-    Ok((warning.is_some() || leased > 0).then(|| {
-        format!("A client of group {source} may still be running. Both groups receive the messages that it processes from now on.")
-    }))
+    let evidence = match warning {
+        _ if leased > 0 => "holds leases",
+        // The coordinator cannot tell a consumer without membership from a tool that reads offsets in the same way.
+        Some(_) => "has recently read or committed offsets, which may only be a lag monitor",
+        None => return Ok(None),
+    };
+    Ok(Some(format!(
+        "A client of group {source} {evidence}. If it still consumes, both groups receive the messages that it processes from now on."
+    )))
 }
 
 /// The warning for `count` partitions in which the group `source` has no retained position.
