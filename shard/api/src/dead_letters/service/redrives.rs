@@ -54,7 +54,9 @@ impl Redrives<'_> {
                 Some(1..) => format!(
                     "the group's dead letters wait for topic {topic}, which does not exist; `corelog dlq list` names the possible causes"
                 ),
-                _ => format!("there are no dead letters to redrive: topic {topic} does not exist"),
+                _ => format!(
+                    "there are no dead letters to redrive: topic {topic} does not exist; if it was deleted, resume the keys that `corelog group paused` lists with `corelog group skip`, or deliver their messages again with `corelog group reset`"
+                ),
             };
             DetailedRejection::new(Rejection::InvalidRequest, detail)
         })?;
