@@ -17,8 +17,8 @@ use crate::partitioner::PartitionerConflict;
 
 pub use detailed::DetailedRejection;
 pub use values::{
-    CommitBound, GroupLimit, OffsetRange, QuotaUse, ReplicaCount, RequiredRole, SequenceGap,
-    StaleEpoch, StaleGeneration,
+    CommitBound, GroupKind, GroupLimit, OffsetRange, QuotaUse, ReplicaCount, RequiredRole,
+    SequenceGap, StaleEpoch, StaleGeneration,
 };
 
 /// Whether, and when, the same request may succeed.
@@ -302,7 +302,7 @@ rejections! {
     /// The lease cannot be extended any further.
     LeaseLimitReached, 121, 409, "lease_limit_reached", Never, "the lease has reached its maximum total duration; settle the message, or raise corelog.lease.max.ms";
     /// The operation belongs to the other type of group. Kafka reports this as GROUP_ID_NOT_FOUND.
-    WrongGroupType, 69, 409, "wrong_group_type", Never, "a group is either a consumer group or a share group, and this request is for the other type; use another group id";
+    WrongGroupType(GroupKind), 69, 409, "wrong_group_type", Never, "a group is either a consumer group or a share group, and this request is for the other type; use another group id";
     /// No failed message blocks the key or partition.
     NotPaused, 42, 409, "not_paused", Never, "no failed or delayed message blocks this key or partition; list the paused keys, or name the offset of a delayed message";
     /// The group has no redrive with this id.

@@ -9,14 +9,12 @@ use alloc::{format, vec};
 use super::placement::NewPartitions;
 use super::topic_changes::replication_factor;
 use super::topics::{ShortDisks, TopicDefaults, TopicRequest, find_topic, plan_topic};
-use crate::group::wrong_group_type;
 use crate::ids::{Offset, RandomId, TenantId, TopicId};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::metadata::{
-    GroupConfigChange, GroupType, Image, MetadataRecord, RedriveChange, Setting,
-    SubscriptionCreated, Topic,
+    GroupConfigChange, Image, MetadataRecord, RedriveChange, Setting, SubscriptionCreated, Topic,
 };
-use crate::rejection::{DetailedRejection, Rejection};
+use crate::rejection::{DetailedRejection, GroupKind, Rejection};
 use crate::share::{Redrive, RedriveId, RedriveState, Subscription, SubscriptionKind};
 
 /// The retention of a default dead-letter topic: 14 days.
@@ -68,14 +66,21 @@ pub fn find_subscription(
         SubscriptionKind::Shadow if kind == SubscriptionKind::Share => return Ok(Some(*id)),
         SubscriptionKind::Shadow => "shadow",
         SubscriptionKind::Share if kind == SubscriptionKind::Shadow => "share",
-        SubscriptionKind::Share => return Err(wrong_group_type(group, GroupType::Share)),
-        SubscriptionKind::Consumer => return Err(wrong_group_type(group, GroupType::Consumer)),
+        SubscriptionKind::Share => {
+            return Err(Rejection::WrongGroupType(Some(GroupKind::Share)).for_group(group));
+        }
+        SubscriptionKind::Consumer => {
+            return Err(Rejection::WrongGroupType(Some(GroupKind::Consumer)).for_group(group));
+        }
     };
     let detail = format!(
         "group {group} reads topic {} as a {actual} group; use another group id, or delete the group",
         source.name
     );
-    Err(DetailedRejection::new(Rejection::WrongGroupType, detail))
+    Err(DetailedRejection::new(
+        Rejection::WrongGroupType(None),
+        detail,
+    ))
 }
 
 /// Plans a subscription with its retry topic.

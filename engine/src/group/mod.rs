@@ -49,7 +49,6 @@ mod state;
 #[cfg(test)]
 mod tests;
 mod transactions;
-mod wrong_type;
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec;
@@ -69,7 +68,6 @@ pub use progress::{GroupProgress, Probe, ProbeRequest, ProbeResponse, WithheldPa
 pub use protocol::{MemberDetails, MemberHeartbeat, MemberStatus, TopicAssignment};
 pub use replay::ReplayError;
 pub use settings::HTTP_USER_DATA_PREFIX;
-pub use wrong_type::wrong_group_type;
 
 use self::expiry::ExpiryClock;
 use self::id::GroupId;
@@ -83,8 +81,8 @@ use self::snapshot::SnapshotWriter;
 use self::state::Group;
 use crate::group::request::{GroupAction, GroupRequest, GroupResponse};
 use crate::ids::{RequestId, TenantId, TopicId};
-use crate::metadata::{Config, Image};
-use crate::rejection::Rejection;
+use crate::metadata::{Config, GroupType, Image};
+use crate::rejection::{GroupKind, Rejection};
 use crate::state_log::{Part, Progress, Replayed, StateSize};
 use crate::time::{Monotonic, Now};
 
@@ -713,8 +711,12 @@ impl Coordinator {
             GroupAction::ListAfter(_) | GroupAction::ListAll => {
                 unreachable!("a listing has no group")
             }
+            // The group could not be converted to the consumer protocol.
+            GroupAction::MemberHeartbeat(heartbeat) if heartbeat.group_type != GroupType::Share => {
+                ctx.reject(id, Rejection::WrongGroupType(None))
+            }
             GroupAction::ClaimShareGroup | GroupAction::MemberHeartbeat(_) => {
-                ctx.reject(id, Rejection::WrongGroupType)
+                ctx.reject(id, Rejection::WrongGroupType(Some(GroupKind::Consumer)))
             }
             GroupAction::CommitInTransaction(commit) => {
                 group.commit_in_transaction(id, *commit, ctx)

@@ -63,6 +63,11 @@ pub(crate) trait Query: DeserializeOwned {
 /// A parameter of an operation: the path parameter `name`, or a [`Query`].
 pub(crate) trait Parameter: Sized {
     fn parse(target: &mut Target<'_>, name: &str) -> Result<Self, InvalidTarget>;
+
+    /// The value, if the parameter is the name of a resource.
+    fn as_name(&self) -> Option<&str> {
+        None
+    }
 }
 
 impl<Q: Query> Parameter for Q {
@@ -80,6 +85,10 @@ impl Parameter for String {
             )));
         }
         Ok(value.into_owned())
+    }
+
+    fn as_name(&self) -> Option<&str> {
+        Some(self)
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use corelog_api::problem as api;
-use corelog_engine::rejection::{DetailedRejection, Rejection, Retry};
+use corelog_engine::rejection::{DetailedRejection, GroupKind, Rejection, Retry};
 use corelog_engine::tenant::Principal;
 use serde::Serialize;
 
@@ -78,6 +78,8 @@ pub struct Problem {
     /// The delay that a quota asks for, or 0. The header is at least [`RETRY_AFTER_S`].
     retry_after_s: u16,
     allow: Option<&'static str>,
+    /// The actual type of a group that has the wrong one.
+    group_kind: Option<GroupKind>,
     extensions: BTreeMap<String, serde_json::Value>,
 }
 
@@ -98,6 +100,10 @@ impl Problem {
                 _ => 0,
             },
             allow: None,
+            group_kind: match rejection {
+                Rejection::WrongGroupType(actual) => actual,
+                _ => None,
+            },
             extensions: BTreeMap::new(),
         }
     }
@@ -151,6 +157,17 @@ impl Problem {
              what the user's role and ACLs allow"
         );
         self.with_detail(detail)
+    }
+
+    /// Names the group of the request if it has the wrong type, unless the problem has a detail of its own.
+    #[must_use]
+    pub fn with_group(self, group: Option<&str>) -> Self {
+        match (self.group_kind, group) {
+            (Some(actual), Some(group)) if self.detail == actual.to_string() => {
+                self.with_detail(actual.explain(group))
+            }
+            _ => self,
+        }
     }
 
     /// Adds the readable offset ranges as the `retained` member.

@@ -139,7 +139,7 @@ pub fn share_response(
 ) -> ShareGroupHeartbeatResponse {
     // franz-go would retry GROUP_ID_NOT_FOUND without a backoff, and never report it.
     if let Err(error) = &mut result
-        && error.rejection == Rejection::WrongGroupType
+        && matches!(error.rejection, Rejection::WrongGroupType(_))
     {
         error.rejection = Rejection::InconsistentGroupProtocol;
     }
@@ -180,7 +180,10 @@ pub fn require_type(
             group.group_type.name(),
             expected.name()
         );
-        return Err(DetailedRejection::new(Rejection::WrongGroupType, detail));
+        return Err(DetailedRejection::new(
+            Rejection::WrongGroupType(None),
+            detail,
+        ));
     }
     Ok(())
 }

@@ -261,7 +261,7 @@ impl OffsetFetchPlan {
         let stored = match result {
             Ok(stored) => stored,
             // A share group has no committed offsets.
-            Err(Rejection::WrongGroupType) => Vec::new(),
+            Err(Rejection::WrongGroupType(_)) => Vec::new(),
             Err(rejection) => {
                 response.error_code = group_error_code(rejection);
                 return response;

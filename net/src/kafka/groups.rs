@@ -96,7 +96,7 @@ pub fn join_response(
         Ok(JoinOutcome::MemberIdRequired(assigned_id)) => {
             return join_error(assigned_id, Rejection::MemberIdRequired);
         }
-        Err(Rejection::WrongGroupType) => {
+        Err(Rejection::WrongGroupType(_)) => {
             return join_error(member_id, Rejection::InconsistentGroupProtocol);
         }
         Err(rejection) => return join_error(member_id, rejection),
@@ -245,7 +245,7 @@ pub fn group_error_code(rejection: Rejection) -> ErrorCode {
 /// Like [`group_error_code`], for a request of a classic member. A share group has no such members.
 pub fn member_error_code(rejection: Rejection) -> ErrorCode {
     match rejection {
-        Rejection::WrongGroupType => ErrorCode::UNKNOWN_MEMBER_ID,
+        Rejection::WrongGroupType(_) => ErrorCode::UNKNOWN_MEMBER_ID,
         other => group_error_code(other),
     }
 }

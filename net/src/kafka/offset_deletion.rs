@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use corelog_engine::catalog::{Catalog, resolve_partition};
 use corelog_engine::ids::PartitionId;
 use corelog_engine::metadata::GroupType;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{GroupKind, Rejection};
 use corelog_engine::request::{DeleteOffsets, GroupDescription, GroupState, PartitionResults};
 use corelog_engine::tenant::TopicAccess;
 use corelog_wire::consumer_protocol::subscription_topics;
@@ -61,7 +61,7 @@ impl OffsetDeletePlan {
     /// or has members whose subscriptions cannot be decoded.
     pub fn action(&mut self, group: &GroupDescription) -> Result<DeleteOffsets, Rejection> {
         if group.group_type == GroupType::Share {
-            return Err(Rejection::WrongGroupType);
+            return Err(Rejection::WrongGroupType(Some(GroupKind::Share)));
         }
         let generation = match group.state {
             GroupState::Dead => return Err(Rejection::GroupIdNotFound),

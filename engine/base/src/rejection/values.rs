@@ -1,14 +1,26 @@
 //! The values that rejections carry, and the error messages that include them.
 
+use alloc::format;
+use alloc::string::String;
 use core::fmt;
 
 use minicbor::{Decode, Encode};
 
-use super::Rejection;
+use super::{DetailedRejection, Rejection};
 use crate::ids::{Generation, Offset, Producer, ProducerEpoch, Sequence};
 use crate::tenant::{Quota, Role};
 
 impl Rejection {
+    /// Adds the message for a request to `group`, which names the group if it has the wrong type.
+    pub fn for_group(self, group: &str) -> DetailedRejection {
+        match self {
+            Self::WrongGroupType(Some(actual)) => {
+                DetailedRejection::new(self, actual.explain(group))
+            }
+            _ => self.into(),
+        }
+    }
+
     /// The error for an `offset` outside `log_start_offset..=high_watermark`.
     pub fn out_of_range(offset: Offset, log_start_offset: Offset, high_watermark: Offset) -> Self {
         Self::OffsetOutOfRange(Some(OffsetRange {
@@ -282,5 +294,36 @@ impl fmt::Display for QuotaUse {
             0 => f.write_str("reduce the usage or raise the quota"),
             ms => write!(f, "retry in {ms} ms or raise the quota"),
         }
+    }
+}
+
+/// The actual type of a group, if a request needs the other one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum GroupKind {
+    /// A consumer group with either protocol.
+    #[n(0)]
+    Consumer,
+    /// A share group.
+    #[n(1)]
+    Share,
+}
+
+impl GroupKind {
+    /// Names `group`, its type, and the command that hands its position to a group of the other type.
+    pub fn explain(self, group: &str) -> String {
+        let (actual, needed, flag) = match self {
+            Self::Share => ("share", "consumer", ""),
+            Self::Consumer => ("consumer", "share", " --share"),
+        };
+        format!(
+            "group {group} is a {actual} group, but the request needs a {needed} group; use another group id, which continues from \
+             its position after `corelog group reset NEW_GROUP{flag} --topic TOPIC --to-group {group}`"
+        )
+    }
+}
+
+impl fmt::Display for GroupKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.explain("GROUP"))
     }
 }

@@ -12,7 +12,7 @@ use crate::group::request::{GroupAction, GroupResponse, Join, JoinOutcome};
 use crate::group::state::Group;
 use crate::ids::RequestId;
 use crate::metadata::GroupType;
-use crate::rejection::{GroupLimit, Rejection};
+use crate::rejection::{GroupKind, GroupLimit, Rejection};
 
 impl Group {
     /// Handles a membership request of a consumer or share group. Returns any other request that is valid
@@ -49,7 +49,11 @@ impl Group {
             _ => GroupType::Consumer,
         };
         if required != group.group_type {
-            return Err(Rejection::WrongGroupType);
+            let actual = match group.group_type {
+                GroupType::Share => GroupKind::Share,
+                GroupType::Classic | GroupType::Consumer => GroupKind::Consumer,
+            };
+            return Err(Rejection::WrongGroupType(Some(actual)));
         }
         let relies_on_empty_group = match action {
             GroupAction::Commit(commit) => commit.is_standalone(),

@@ -17,7 +17,7 @@ use crate::group::request::GroupState;
 use crate::group::settings::{GROUP_PARTITIONS_MAX, HTTP_USER_DATA_PREFIX};
 use crate::group::state::Group;
 use crate::metadata::GroupType;
-use crate::rejection::{GroupLimit, Rejection};
+use crate::rejection::{GroupKind, GroupLimit, Rejection};
 
 impl IncrementalGroup {
     /// Builds the equivalent of a classic group, which is not modified.
@@ -30,7 +30,7 @@ impl IncrementalGroup {
         let now = ctx.now.monotonic;
         let inconsistent = Rejection::InconsistentGroupProtocol;
         if group_type == GroupType::Share && !classic.is_removable() {
-            return Err(Rejection::WrongGroupType);
+            return Err(Rejection::WrongGroupType(Some(GroupKind::Consumer)));
         }
         if !classic.members.is_empty() && classic.protocol_type != PROTOCOL_TYPE {
             return Err(inconsistent);

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::metadata::GroupType;
+use crate::rejection::GroupKind;
 use crate::tenant::{Principal, Role};
 use crate::tests::metadata::tenants::{SHOP, acl, create_acls, create_tenant, create_user};
 use crate::tests::metadata::{apply_all, create, image_with_broker, request};
@@ -361,7 +362,10 @@ fn classic_group_with_opaque_metadata_is_not_converted() {
         harness.beat(consumer("b", 0)),
         Err(Rejection::InconsistentGroupProtocol)
     );
-    assert_eq!(harness.beat(worker("b", 0)), Err(Rejection::WrongGroupType));
+    assert_eq!(
+        harness.beat(worker("b", 0)),
+        Err(Rejection::WrongGroupType(Some(GroupKind::Consumer)))
+    );
     harness.heartbeat("g", &fences[0]).unwrap();
 }
 
@@ -383,19 +387,22 @@ fn share_members_have_all_partitions_and_the_type_is_permanent() {
     assert_eq!(harness.state("g"), GroupState::Empty);
     assert_eq!(
         harness.beat(consumer("a", 0)),
-        Err(Rejection::WrongGroupType)
+        Err(Rejection::WrongGroupType(Some(GroupKind::Share)))
     );
-    assert_eq!(harness.commit("g", None, 1), Err(Rejection::WrongGroupType));
+    assert_eq!(
+        harness.commit("g", None, 1),
+        Err(Rejection::WrongGroupType(Some(GroupKind::Share)))
+    );
     assert_eq!(
         harness.call("g", GroupAction::Join(join("a"))).unwrap_err(),
-        Rejection::WrongGroupType
+        Rejection::WrongGroupType(Some(GroupKind::Share))
     );
     harness.call("g", GroupAction::ClaimShareGroup).unwrap();
     harness.call("g", GroupAction::DeleteGroup).unwrap();
     harness.commit("g", None, 1).unwrap();
     assert_eq!(
         harness.call("g", GroupAction::ClaimShareGroup).unwrap_err(),
-        Rejection::WrongGroupType
+        Rejection::WrongGroupType(Some(GroupKind::Consumer))
     );
 }
 

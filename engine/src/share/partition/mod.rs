@@ -78,7 +78,7 @@ use super::{
 use crate::ids::{Offset, PartitionId};
 use crate::invariants::Checker;
 use crate::mutations::{Rule, holds};
-use crate::rejection::Rejection;
+use crate::rejection::{GroupKind, Rejection};
 use crate::share::CallResult;
 use crate::state_log::{Part, Progress, Replayed, StateSize};
 use crate::time::Monotonic;
@@ -527,7 +527,7 @@ impl SharePartition {
                 ShareResponse::RecheckSources(())
             }
             ShareAction::DeadLetter(_) if cx.subscription.kind != SubscriptionKind::Consumer => {
-                return Err(Rejection::WrongGroupType);
+                return Err(Rejection::WrongGroupType(Some(GroupKind::Share)));
             }
             ShareAction::DeadLetter(failure) => {
                 ShareResponse::DeadLetter(failures::report(&failure, state, cx)?)

@@ -244,7 +244,10 @@ fn records_that_lose_a_race_change_nothing() {
     }
     assert_eq!(shop.plan_subscription("workers", orders), Ok(Vec::new()));
     let shadow = find_subscription(&shop.image, "workers", orders, SubscriptionKind::Shadow);
-    assert_eq!(shadow.unwrap_err().rejection, Rejection::WrongGroupType);
+    assert_eq!(
+        shadow.unwrap_err().rejection,
+        Rejection::WrongGroupType(None)
+    );
 }
 
 #[test]

@@ -199,6 +199,14 @@ macro_rules! operations {
                 }
             }
 
+            /// The name that the path has in place of `{parameter}`, if any.
+            pub fn path_name(&self, parameter: &str) -> Option<&str> {
+                match self {
+                    $($($(Self::$variant { $name, .. } if parameter == stringify!($name) => $name.as_name(),)*)?)*
+                    _ => None,
+                }
+            }
+
             /// The requested number of entries, if the operation has a [`Page`] parameter.
             pub fn page_size(&self) -> Option<usize> {
                 match self {

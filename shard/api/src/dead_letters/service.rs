@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_batch::{batches, headers};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::rejection::{DetailedRejection, GroupKind, Rejection};
 use corelog_engine::request::{
     DescribeGroup, FetchPartition, FetchRejection, Fetched, GroupState, OffsetFetch, Sync,
 };
@@ -240,8 +240,12 @@ impl DeadLetters<'_> {
             .topics()
             .read_for(TopicAccess::Write, &selection.topic, |_| ())?;
         let mut scope = self.scope(group, &selection, false).await?;
-        if scope.kind != SubscriptionKind::Share {
-            return Err(Rejection::WrongGroupType.into());
+        match scope.kind {
+            SubscriptionKind::Share => {}
+            SubscriptionKind::Consumer => {
+                return Err(Rejection::WrongGroupType(Some(GroupKind::Consumer)).into());
+            }
+            SubscriptionKind::Shadow => return Err(Rejection::WrongGroupType(None).into()),
         }
         // The scan ends after this record.
         let index = position.partition.get() as usize;

@@ -14,7 +14,7 @@ use corelog_engine::group::GroupProgress;
 use corelog_engine::ids::{PartitionId, TenantId};
 use corelog_engine::metadata::{GroupType, Image};
 use corelog_engine::operation::GroupOperation;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{GroupKind, Rejection};
 use corelog_engine::request::{
     CommittedOffset, DeleteGroup, DescribeGroup, DescribeProgress, GroupAction, GroupDescription,
     GroupListing, GroupRequest, GroupResponse, GroupState, Join, JoinIncrementally, JoinOutcome,
@@ -81,15 +81,10 @@ impl Groups<'_> {
         Ok(self.include_expired(group, description))
     }
 
-    /// The type of a group, if it exists and the principal may describe it.
-    pub async fn find_type(self, group: &str) -> Option<GroupType> {
-        let found = self.describe(group).await.ok()?;
-        (found.state != GroupState::Dead).then_some(found.group_type)
-    }
-
     /// Whether a consumer group is known to have this id.
     pub async fn is_consumer_group(self, group: &str) -> bool {
-        self.reject_consumer_group(group).await == Err(Rejection::WrongGroupType)
+        self.reject_consumer_group(group).await
+            == Err(Rejection::WrongGroupType(Some(GroupKind::Consumer)))
     }
 
     /// Fails with `WrongGroupType` if a consumer group is known to have this id, and with a retriable error if the
@@ -99,7 +94,7 @@ impl Groups<'_> {
             Ok(found)
                 if found.state != GroupState::Dead && found.group_type != GroupType::Share =>
             {
-                Err(Rejection::WrongGroupType)
+                Err(Rejection::WrongGroupType(Some(GroupKind::Consumer)))
             }
             Err(rejection) if rejection.is_retriable() => Err(rejection),
             // The principal may be allowed to read the group, but not to describe it.

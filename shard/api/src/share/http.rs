@@ -6,7 +6,7 @@ use corelog_api::share::{SkipMatchingRequest, SkipRequest};
 use corelog_batch::headers;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::OffsetQuery;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{GroupKind, Rejection};
 use corelog_engine::share::{
     Cancel, Contract, DescribeShare, INSPECTED_MAX, Inspect, InspectedMessage, LeaseRequest,
     Leased, LeasedRange, ListPaused, Outcome, PausedKey, Receipt, Skip, SkipPaused, SourcePosition,
@@ -264,7 +264,7 @@ async fn settle<B: DeserializeOwned + 'static>(
         .all(|result| *result == Err(Rejection::InvalidReceipt))
         && service.groups().is_consumer_group(group).await
     {
-        return Err(Rejection::WrongGroupType.into());
+        return Err(Rejection::WrongGroupType(Some(GroupKind::Consumer)).into());
     }
     let work = entry_work(results.len());
     Ok(offload_if_large(service, work, move || settle_response(&results)).await)
@@ -554,7 +554,7 @@ async fn find_subscription(
     }) {
         Some(subscribed) => Ok((subscribed.retry_topic, partitions)),
         None if service.groups().is_consumer_group(group).await => {
-            Err(Rejection::WrongGroupType.into())
+            Err(Rejection::WrongGroupType(Some(GroupKind::Consumer)).into())
         }
         None => Err(
             Problem::rejected(Rejection::GroupIdNotFound).with_detail(format!(

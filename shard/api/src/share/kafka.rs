@@ -292,7 +292,9 @@ impl Fetch<'_> {
                 Ok(topic) => {
                     self.logs.insert(PartitionId { topic, ..source }, key);
                 }
-                Err(error) if error.rejection == Rejection::WrongGroupType => return Err(error),
+                Err(error) if matches!(error.rejection, Rejection::WrongGroupType(_)) => {
+                    return Err(error);
+                }
                 Err(error) => self.response.add_error(key, error, None),
             }
         }

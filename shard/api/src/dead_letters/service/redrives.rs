@@ -70,7 +70,10 @@ impl Redrives<'_> {
                 let detail = format!(
                     "consumer group {group} cannot receive a redrive; set shadow_group and consume that share group"
                 );
-                return Err(DetailedRejection::new(Rejection::WrongGroupType, detail));
+                return Err(DetailedRejection::new(
+                    Rejection::WrongGroupType(None),
+                    detail,
+                ));
             }
             None => {}
         }
@@ -151,7 +154,10 @@ impl Redrives<'_> {
         {
             let detail =
                 format!("group {group} consumes other topics; choose an unused shadow_group");
-            return Err(DetailedRejection::new(Rejection::WrongGroupType, detail));
+            return Err(DetailedRejection::new(
+                Rejection::WrongGroupType(None),
+                detail,
+            ));
         }
         Ok(())
     }

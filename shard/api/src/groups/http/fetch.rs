@@ -5,11 +5,10 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
-use corelog_engine::group::wrong_group_type;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::limits::SESSION_TIMEOUT_MS;
-use corelog_engine::metadata::{GroupType, Topic};
-use corelog_engine::rejection::Rejection;
+use corelog_engine::metadata::Topic;
+use corelog_engine::rejection::{GroupKind, Rejection};
 use corelog_engine::request::{Heartbeat, MemberFence, OffsetFetch, Sync};
 use corelog_engine::time::Monotonic;
 use corelog_net::http::fetch::{
@@ -61,7 +60,7 @@ pub(crate) async fn fetch(
     }
     // A fetch with positions may not involve the coordinator, which checks the type otherwise.
     if share::http::is_share_group(&context.service, group) {
-        let error = wrong_group_type(group, GroupType::Share);
+        let error = Rejection::WrongGroupType(Some(GroupKind::Share)).for_group(group);
         let detail = format!("{error}; or add lease_ms to lease its messages");
         return Err(Problem::rejected(error.rejection).with_detail(detail));
     }

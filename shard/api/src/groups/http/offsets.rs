@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::{GroupType, Isolation};
-use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::rejection::{DetailedRejection, GroupKind, Rejection};
 use corelog_engine::request::{
     Commit, DescribeGroup, FindOffset, FoundOffset, GroupState, OffsetFetch, OffsetToCommit,
     PartitionDescription,
@@ -76,7 +76,7 @@ pub(crate) async fn reset_offsets(
     let described = context.service.groups().call(group, DescribeGroup).await?;
     let is_share_group = described.group_type == GroupType::Share;
     if request.share && !is_share_group && described.state != GroupState::Dead {
-        return Err(Rejection::WrongGroupType.into());
+        return Err(Rejection::WrongGroupType(Some(GroupKind::Consumer)).into());
     }
     let mut warnings = Vec::from_iter(check_consumers(&described)?);
     // A position is read before the end of its log, which it could otherwise have passed.

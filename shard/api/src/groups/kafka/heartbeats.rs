@@ -1,6 +1,6 @@
 //! Heartbeats and descriptions of consumer groups (KIP-848) and share groups (KIP-932).
 
-use corelog_engine::group::{MemberHeartbeat, MemberStatus, wrong_group_type};
+use corelog_engine::group::{MemberHeartbeat, MemberStatus};
 use corelog_engine::metadata::GroupType;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::DescribeGroup;
@@ -56,18 +56,10 @@ pub(crate) fn consumer(
         client_id,
         consumer_heartbeat(&request),
     );
-    let service = call.service.clone();
     call.deferred(async move {
-        let group = &request.group_id;
-        let result = match sent.await {
-            // A classic group that cannot be converted has the same error.
-            Err(Rejection::WrongGroupType)
-                if Box::pin(service.groups().find_type(group)).await == Some(GroupType::Share) =>
-            {
-                Err(wrong_group_type(group, GroupType::Share))
-            }
-            result => result.map_err(Into::into),
-        };
+        let result = sent
+            .await
+            .map_err(|error| error.for_group(&request.group_id));
         consumer_response(request.member_id, result)
     })
 }
@@ -85,12 +77,7 @@ pub(crate) fn share(call: Call, client_id: &str, request: ShareGroupHeartbeatReq
     let sent = send(&call, &forwarding, &group, client_id, heartbeat);
     let service = call.service.clone();
     let result = async move {
-        let status = match sent.await {
-            Err(Rejection::WrongGroupType) => {
-                return Err(wrong_group_type(&group, GroupType::Consumer));
-            }
-            status => status?,
-        };
+        let status = sent.await.map_err(|error| error.for_group(&group))?;
         if subscribes {
             for assigned in status.assignment.iter().flatten() {
                 consume_budget().await;
@@ -102,7 +89,7 @@ pub(crate) fn share(call: Call, client_id: &str, request: ShareGroupHeartbeatReq
                         .subscribe(&group, assigned.topic, SubscriptionKind::Share, None)
                         .await
                     && (error.rejection.is_retriable()
-                        || error.rejection == Rejection::WrongGroupType)
+                        || matches!(error.rejection, Rejection::WrongGroupType(_)))
                 {
                     return Err(error);
                 }

@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::rc::Rc;
 
 use corelog_api::{Memory, Priority, match_route};
-use corelog_engine::group::wrong_group_type;
 use corelog_engine::rejection::Rejection;
 use corelog_net::http::limits::{ENTRY_BYTES, PAGE_BYTES_MAX, PAGE_SIZE_DEFAULT, body_bytes_max};
 use corelog_net::http::{
@@ -79,8 +78,11 @@ pub(super) async fn serve_request(
                     }
                     Err(rejection) => Err(rejection.into()),
                 };
-                let result =
-                    result.map_err(|problem| problem.with_denied_user(context.service.principal()));
+                let result = result.map_err(|problem| {
+                    problem
+                        .with_denied_user(context.service.principal())
+                        .with_group(route.path_name("group"))
+                });
                 if let Err(problem) = &result {
                     // The error of an invalid body can quote a password in it.
                     let detail = (problem.status() != 400).then(|| problem.detail());
@@ -213,7 +215,7 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         context.reserve_listing(bytes_max).await?;
     }
     // The requests of publishers and consumers are awaited in place, which saves an allocation.
-    let result = match route {
+    match route {
         Route::Publish { topic, parameters } => handlers::publish(context, topic, parameters).await,
         Route::Fetch { group } => handlers::fetch(context, group).await,
         Route::Ack { group } => handlers::ack(context, group).await,
@@ -222,41 +224,6 @@ async fn handle(route: &Route, context: &mut RequestContext) -> Result<HttpRespo
         Route::CommitOffsets { group } => handlers::commit_offsets(context, group).await,
         Route::Heartbeat { group } => handlers::heartbeat(context, group).await,
         _ => boxed_handler(route, context).await,
-    };
-    match result {
-        Err(problem) if problem.kind() == Rejection::WrongGroupType.label() => {
-            Err(Box::pin(name_group_type(problem, route, &context.service)).await)
-        }
-        result => result,
-    }
-}
-
-/// Adds the group, its type and the remedy to a `wrong_group_type` error, unless its handler has explained it.
-async fn name_group_type(problem: Problem, route: &Route, service: &Service) -> Problem {
-    let (Route::Fetch { group }
-    | Route::Ack { group }
-    | Route::Nack { group }
-    | Route::ReturnMessages { group }
-    | Route::Extend { group }
-    | Route::ListPausedKeys { group, .. }
-    | Route::SkipKey { group }
-    | Route::SkipMatchingKeys { group }
-    | Route::CommitOffsets { group }
-    | Route::ResetOffsets { group }
-    | Route::JoinGroup { group }
-    | Route::Heartbeat { group }
-    | Route::LeaveGroup { group }
-    | Route::DeadLetter { group }
-    | Route::CorrectDeadLetter { group }) = route
-    else {
-        return problem;
-    };
-    if !["", Rejection::WrongGroupType.text()].contains(&problem.detail()) {
-        return problem;
-    }
-    match service.groups().find_type(group).await {
-        Some(actual) => wrong_group_type(group, actual).into(),
-        None => problem,
     }
 }
 

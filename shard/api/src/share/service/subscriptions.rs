@@ -10,9 +10,8 @@
 use std::collections::BTreeMap;
 
 use corelog_engine::controller::{self, SubscriptionRequest, TopicDefaults};
-use corelog_engine::group::wrong_group_type;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{GroupType, Image, OffsetQuery, Topic};
+use corelog_engine::metadata::{Image, OffsetQuery, Topic};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{ClaimShareGroup, FindOffset};
 use corelog_engine::share::SubscriptionKind;
@@ -134,12 +133,8 @@ impl Subscriptions<'_> {
         }
         if kind != SubscriptionKind::Consumer {
             // The claim would also reject it, but only after the lookups and the other checks.
-            match cluster.groups().reject_consumer_group(group).await {
-                Err(Rejection::WrongGroupType) => {
-                    return Err(wrong_group_type(group, GroupType::Consumer));
-                }
-                checked => checked?,
-            }
+            let checked = cluster.groups().reject_consumer_group(group).await;
+            checked.map_err(|error| error.for_group(group))?;
         }
         let now_ms = self.service.shard.now().wall.0;
         let from = match from {
