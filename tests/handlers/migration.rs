@@ -196,6 +196,23 @@ fn wrong_group_type_names_the_group_its_type_and_the_command() {
 }
 
 #[test]
+fn describe_groups_does_not_find_a_share_group() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({}));
+    fixture.poll("share", "t", 1);
+    let request = DescribeGroupsRequest {
+        groups: vec!["share".into()],
+        ..DescribeGroupsRequest::default()
+    };
+    let mut kafka = fixture.broker().kafka().unwrap();
+    // Earlier versions cannot report that a group is missing.
+    for (version, expected) in [(5, ErrorCode::NONE), (6, ErrorCode::GROUP_ID_NOT_FOUND)] {
+        let response = kafka.request(&request, version).unwrap();
+        assert_eq!(response.groups[0].error_code, expected);
+    }
+}
+
+#[test]
 fn order_of_a_live_topic_changes_and_changes_back_in_three_zones() {
     let fixture = Fixture::zones();
     fixture.create_topic("t", 1, json!({}));

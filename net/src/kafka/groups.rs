@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use crate::operations::groups::JoiningClient;
 use bytes::Bytes;
 use corelog_engine::ids::Generation;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::metadata::GroupType;
+use corelog_engine::rejection::{DetailedRejection, GroupKind, Rejection};
 use corelog_engine::request::{
     GroupDescription, GroupListing, GroupState, Join, JoinOutcome, LeavingMember, MemberFence,
     Sync, Synced,
@@ -269,10 +270,19 @@ pub fn describe_result(
         Ok(description) => description,
         Err(rejection) => return describe_error(group, rejection),
     };
-    if version >= GROUP_NOT_FOUND_MIN_VERSION && description.state == GroupState::Dead {
-        let text = WireString::from_static(Rejection::GroupIdNotFound.text());
+    let missing = if description.state == GroupState::Dead {
+        Some(Rejection::GroupIdNotFound.into())
+    } else if description.group_type == GroupType::Share {
+        // The Java client would fail to decode it as a consumer group.
+        Some(Rejection::WrongGroupType(Some(GroupKind::Share)).for_group(&group))
+    } else {
+        None
+    };
+    if version >= GROUP_NOT_FOUND_MIN_VERSION
+        && let Some(DetailedRejection { detail, .. }) = missing
+    {
         return DescribedGroup {
-            error_message: Some(text),
+            error_message: Some(detail.into()),
             group_state: WireString::from_static(GroupState::Dead.name()),
             ..describe_error(group, Rejection::GroupIdNotFound)
         };
