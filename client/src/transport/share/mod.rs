@@ -42,6 +42,31 @@ const SLOW_RESPONSE_MS: u64 = 1_000;
 const TICK_MS_MAX: u64 = 100;
 /// Timeout for leaving the group.
 const LEAVE_TIMEOUT_MS: u64 = 5_000;
+/// How long a broker may respond that it is not the leader before that counts as a stall.
+const LEADER_CHANGE_MS: u64 = 5_000;
+
+/// The latest error of a leader whose requests keep failing.
+#[derive(Debug)]
+struct BrokerError {
+    reason: String,
+    /// From when it counts as a stall.
+    stall_at_ms: u64,
+}
+
+impl BrokerError {
+    fn new(error: &ClientError, previous: Option<&Self>, now_ms: u64) -> Self {
+        // This error is expected while a leader moves, or while a new retry log elects its first one.
+        let stall_at_ms = if error.code() == Some(ErrorCode::NOT_LEADER_OR_FOLLOWER) {
+            previous.map_or(now_ms + LEADER_CHANGE_MS, |previous| previous.stall_at_ms)
+        } else {
+            now_ms
+        };
+        Self {
+            reason: error.to_string(),
+            stall_at_ms,
+        }
+    }
+}
 
 /// Leases and settles single messages as a member of a share group. Requires corelog brokers.
 ///
@@ -80,7 +105,7 @@ pub struct ShareConsumer<R: Runtime> {
     /// The number of consecutive failed requests, which determines the backoff.
     failures: u32,
     /// The last retriable error of each leader, cleared by its next successful fetch.
-    broker_errors: BTreeMap<i32, String>,
+    broker_errors: BTreeMap<i32, BrokerError>,
     /// The retriable error of the last metadata refresh.
     metadata_error: Option<String>,
     /// The first permanent error of the current step.
@@ -179,10 +204,13 @@ impl<R: Runtime> ShareConsumer<R> {
     }
 
     /// Describes an error that the consumer is retrying, such as an unreachable broker or object store.
+    /// A change of a leader counts only if it takes several seconds.
     pub fn stall_reason(&self) -> Option<&str> {
+        let mut errors = self.broker_errors.values();
+        let lasting = errors.find(|error| error.stall_at_ms <= self.now_ms());
         self.metadata_error
             .as_ref()
-            .or(self.broker_errors.values().next())
+            .or(lasting.map(|error| &error.reason))
             .or(self.queue.stall_reason())
             .map(String::as_str)
             .or(self.fetcher.stall_reason())
@@ -464,7 +492,8 @@ impl<R: Runtime> ShareConsumer<R> {
         if is_rejected || error.is_access_denied() {
             self.error.get_or_insert(error);
         } else if let Some(broker) = broker {
-            self.broker_errors.insert(broker, error.to_string());
+            let error = BrokerError::new(&error, self.broker_errors.get(&broker), self.now_ms());
+            self.broker_errors.insert(broker, error);
         } else {
             self.metadata_error = Some(error.to_string());
         }
@@ -503,5 +532,25 @@ fn completed<R: Runtime, Q: Request, Id>(
             }
             failed
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_change_is_a_stall_only_if_it_lasts() {
+        let rejected = |code| ClientError::Rejected {
+            operation: "fetching".into(),
+            code,
+            message: None,
+        };
+        let not_leader = rejected(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        let first = BrokerError::new(&not_leader, None, 0);
+        let repeated = BrokerError::new(&not_leader, Some(&first), 100);
+        assert_eq!(repeated.stall_at_ms, LEADER_CHANGE_MS);
+        let other = BrokerError::new(&rejected(ErrorCode::REQUEST_TIMED_OUT), Some(&first), 100);
+        assert_eq!(other.stall_at_ms, 100);
     }
 }
