@@ -10,6 +10,7 @@ mod kafka_cases;
 use std::collections::BTreeMap;
 use std::io;
 
+use corelog_engine::limits::PEER_ROUND_TRIP_MS_MAX;
 use corelog_harness::access::Access;
 use corelog_harness::scratch::Scratch;
 use corelog_harness::{kafka, wait};
@@ -442,6 +443,8 @@ fn state(secured: &Secured) -> Value {
                         "replicas",
                         "leader_epoch",
                         "leader_count",
+                        "disk_full_in_ms",
+                        "stop_blockers",
                     ]
                     .contains(&name.as_str())
                 });
@@ -707,7 +710,10 @@ fn call_with_permission(secured: &Secured, mut target: Target) {
 #[test]
 fn every_api_and_route_enforces_its_permission() {
     let store = Scratch::new("corelog-payloads").unwrap();
-    let secured = Setup::zones().object_store(store.path()).start();
+    // The timeouts for distant zones keep the quorum and the leaders through the stalls of an overloaded machine.
+    let setup = Setup::zones()
+        .configure(|options| options.settings.peer_round_trip_ms = PEER_ROUND_TRIP_MS_MAX);
+    let secured = setup.object_store(store.path()).start();
     for tenant in ["shop", "bank", "spare", "hidden-tenant"] {
         secured.create_tenant(tenant);
     }
@@ -728,6 +734,8 @@ fn every_api_and_route_enforces_its_permission() {
     );
     secured.cluster.wait_fully_replicated();
     let target = Target::seed(&secured, write_expired_topic(store.path()));
+    // The new topics may have no leaders yet.
+    secured.cluster.wait_fully_replicated();
     // A description omits the values of a broker that responds late.
     let before = wait::for_value("the state is stable", || {
         Some(state(&secured)).filter(|snapshot| *snapshot == state(&secured))
