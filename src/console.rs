@@ -15,7 +15,6 @@ const FILES: &[(&str, &[u8])] = embedded![
     "src/api.js",
     "src/chart.js",
     "src/components.js",
-    "src/deletion.js",
     "src/format.js",
     "src/main.js",
     "src/permissions.js",

@@ -1,5 +1,7 @@
 // The client of the HTTP API. URLs are relative, so the console also works behind a proxy with a path prefix.
 
+import { visible } from "./format.js";
+
 const AUTHORIZATION_KEY = "corelog.authorization";
 const TIMEOUT_MS = 20_000;
 /** A browser opens six connections to a host, and the rest of the page needs some. */
@@ -89,6 +91,12 @@ export async function request(method, url, options = {}) {
 export const get = (url, options) => request("GET", url, options);
 export const post = (url, body, options) => request("POST", url, { ...options, body });
 export const patch = (url, body) => request("PATCH", url, { body });
+
+/** Returns the warning for `change`, which is a body of `messages:preview-deletion`, or null if it deletes nothing. */
+export async function describeLoss(topic, change) {
+  const { warning } = await post(path`v1/topics/${topic}/messages:preview-deletion`, change);
+  return warning && `${warning[0].toUpperCase()}${visible(warning.slice(1))}.`;
+}
 
 let schemas;
 

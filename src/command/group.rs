@@ -5,13 +5,14 @@ mod describe;
 mod subscriptions;
 
 use clap::{Args, Subcommand};
-use corelog_api::groups::{ResetRequest, ResetTarget};
+use corelog_api::groups::{Group, ResetRequest, ResetResponse, ResetTarget};
 use corelog_api::operations;
 use corelog_client::core::StartAt;
 use serde_json::json;
 
 pub use self::delivery::SubscriptionArguments;
 pub use self::subscriptions::SubscriptionFilter;
+use super::confirmation::Confirmation;
 use super::consume::parse_start;
 use super::http_client::ConnectionArguments;
 use super::tenant::{TenantConnection, in_tenant};
@@ -19,6 +20,7 @@ use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Table, cell, optional_cell};
+use crate::units::counted;
 
 /// Subcommands of `group`.
 #[derive(Debug, Subcommand)]
@@ -33,7 +35,7 @@ pub enum GroupCommand {
     Reset(ResetArguments),
     /// Delete a group that has no members, including its offsets and pending retries.
     #[command(visible_alias = "rm")]
-    Delete(GroupArguments),
+    Delete(DeleteArguments),
     /// Stop leasing messages to the workers of a share group.
     Pause(GroupArguments),
     /// Resume a paused share group.
@@ -74,10 +76,21 @@ pub struct ResetArguments {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
     connection: ConnectionArguments,
 }
 
-/// Arguments of `delete`, `pause` and `resume`.
+/// Arguments of `delete`.
+#[derive(Args, Debug)]
+pub struct DeleteArguments {
+    #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
+    target: GroupArguments,
+}
+
+/// A group and its cluster.
 #[derive(Args, Debug)]
 pub struct GroupArguments {
     /// Group id.
@@ -133,8 +146,22 @@ fn reset(arguments: &ResetArguments, output: &Output) -> Result<(), Failure> {
         dry_run: arguments.dry_run,
     };
     let brokers = arguments.connection.discover()?;
-    let reset = brokers.call(&operations::reset_offsets(&arguments.group, &request))?;
+    let group = &arguments.group;
+    if !request.dry_run {
+        let dry_run = ResetRequest {
+            dry_run: true,
+            ..request.clone()
+        };
+        arguments.confirmation.ask(|| {
+            let preview = brokers.call(&operations::reset_offsets(group, &dry_run))?;
+            Ok(describe_skip(group, &preview))
+        })?;
+    }
+    let reset = brokers.call(&operations::reset_offsets(group, &request))?;
     if !output.is_json() {
+        if let Some(skip) = describe_skip(group, &reset) {
+            output.note(&skip);
+        }
         for warning in &reset.warnings {
             output.note(&format!("warning: {warning}"));
         }
@@ -157,6 +184,16 @@ fn reset(arguments: &ResetArguments, output: &Output) -> Result<(), Failure> {
     })
 }
 
+/// `None` unless `reset` is a dry run that skips messages.
+fn describe_skip(group: &str, reset: &ResetResponse<'_>) -> Option<String> {
+    let skipped = reset.skipped_messages.filter(|count| *count > 0)?;
+    Some(format!(
+        "this skips up to {} of topic {} that group {group} has not processed",
+        counted(skipped, "message"),
+        reset.topic
+    ))
+}
+
 /// Converts a position to the `to` field of the HTTP request.
 fn reset_target(to: StartAt) -> Result<ResetTarget, Failure> {
     let non_negative = |number: i64| {
@@ -171,9 +208,27 @@ fn reset_target(to: StartAt) -> Result<ResetTarget, Failure> {
     })
 }
 
-fn delete(arguments: &GroupArguments, output: &Output) -> Result<(), Failure> {
-    let brokers = arguments.connection.discover()?;
-    let group = &arguments.group;
+/// `None` if the group has no work left, or has members, with which the broker refuses to delete it.
+fn describe_backlog(group: &Group<'_>) -> Option<String> {
+    let backlog = match group.lag_records {
+        _ if !group.members.is_empty() => return None,
+        Some(0) => return None,
+        Some(lag) => format!("up to {}", counted(lag, "message")),
+        None => String::from("an unknown number of messages"),
+    };
+    Some(format!(
+        "this deletes the position and any pending retries of group {}, which has not processed {backlog}",
+        group.group
+    ))
+}
+
+fn delete(arguments: &DeleteArguments, output: &Output) -> Result<(), Failure> {
+    let brokers = arguments.target.connection.discover()?;
+    let group = &arguments.target.group;
+    arguments.confirmation.ask(|| {
+        let described = brokers.call(&operations::describe_group(group))?;
+        Ok(describe_backlog(&described))
+    })?;
     brokers.call(&operations::delete_group(group))?;
     output.result(&json!({ "group": group, "status": "deleted" }), |_| {
         format!("deleted group {}", escape(group))

@@ -1,7 +1,6 @@
 //! `topic`: commands for topics.
 
 mod changes;
-mod confirmation;
 mod describe;
 
 use bytesize::ByteSize;
@@ -12,8 +11,8 @@ use serde::Serialize;
 use serde_json::json;
 
 pub use self::changes::changed_settings;
-use self::changes::{AlterArguments, DeleteRecordsArguments, alter, delete_records};
-use self::confirmation::Confirmation;
+use self::changes::{AlterArguments, DeleteRecordsArguments, alter, delete_records, describe_loss};
+use super::confirmation::Confirmation;
 use super::http_client::ConnectionArguments;
 use super::tenant::{TenantConnection, in_tenant};
 use super::{consume, publish};
@@ -179,7 +178,8 @@ fn delete(arguments: &DeleteArguments, output: &Output) -> Result<(), Failure> {
     let brokers = arguments.connection.discover()?;
     let everything = PreviewDeletionRequest::default();
     for_each_topic(&arguments.topics, "delete", output, |topic| {
-        arguments.confirmation.ask(&brokers, topic, &everything)?;
+        let loss = || describe_loss(&brokers, topic, &everything);
+        arguments.confirmation.ask(loss)?;
         brokers.call(&operations::delete_topic(topic))?;
         Ok(json!({ "topic": topic, "status": "deleted" }))
     })

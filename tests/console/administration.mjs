@@ -96,7 +96,7 @@ await run(async ({ page, api, send, open, follow, see, seeAll, click, fill, choo
   await fill("Value", "0");
   await click("Save");
   await see("deletes up to 50 messages", dialog);
-  await see("Group group-z has not processed 50 of them", dialog);
+  await see("group group-z has not processed 50 of them", dialog);
   assert.equal((await settings())["retention.ms"], "129600000");
   await click("Cancel", dialog);
   await click("Change cleanup.policy");

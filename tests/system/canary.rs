@@ -405,7 +405,7 @@ fn unconsumed_messages_are_pending_until_the_group_skips_them() {
     assert!(stalled["pending"] != 0 && stalled["violations"] == 0);
 
     shell("alice.toml", &format!("corelog acl delete {denial}"));
-    let skip = format!("corelog group reset {NAME} --topic {NAME} --to latest");
+    let skip = format!("corelog group reset {NAME} --topic {NAME} --to latest --yes");
     shell("alice.toml", &skip);
     let summary = canary.run(&profile, &["skipped"]);
     assert!(summary["losses"]["skipped"].as_u64() >= stalled["pending"].as_u64());

@@ -279,7 +279,7 @@ fn produce_and_consume_accept_rpk_and_kcat_arguments() {
     let inspect = format!("log inspect {}", shell.broker.data_directory().display());
     assert!(shell.run(&inspect, "").contains("zstd"));
     shell.run("group seek g -t t --to start", "");
-    shell.run("group rm g", "");
+    shell.run("group rm g -y", "");
     assert!(shell.run_json("group ls").is_empty());
 }
 
@@ -530,6 +530,18 @@ fn group_reset_changes_offsets_unless_dry_run() {
     assert_eq!(position(), 3);
     shell.run("group reset billing --topic orders --to 1", "");
     assert_eq!(position(), 1);
+    for (change, loss) in [
+        ("reset billing --topic orders --to 2", "up to 1 message of"),
+        ("delete billing", "up to 2 messages"),
+    ] {
+        let refused = shell.run_failing(&format!("group {change}"));
+        assert!(
+            refused.contains(loss) && refused.contains("--yes"),
+            "{refused}"
+        );
+        assert_eq!(position(), 1);
+    }
+    shell.run("group reset billing --topic orders --to latest --yes", "");
     let listed = shell.run_json("group list");
     assert_eq!(listed[0]["group"], "billing");
     shell.run("group delete billing", "");

@@ -123,8 +123,11 @@ export function Group({ parameters, identity }) {
     await request("DELETE", path`v1/groups/${name}`);
     location.hash = link("groups");
   }
+  const lag = poll.data?.lag_records;
+  const backlog = lag == null ? "an unknown number of messages" : `up to ${format.plural(lag, "message")}`;
   const deletion = html`
     <${ConfirmButton} title="Delete this group?" verb="Delete group" perform=${remove}>
+      ${lag !== 0 && html`<${Notice} tone="warning">The group has not processed ${backlog}.<//>`}
       <p>
         This deletes the offsets, delivery state and settings of <strong><${Name} value=${name} /></strong>. Its dead
         letters can then no longer be listed or redriven.

@@ -65,9 +65,10 @@ export function Reset({ group, onChange }) {
     onChange();
   }
   const retained = preview.error?.problem?.retained;
-  const confirmation = ({ body, offsets }) => html`
+  const confirmation = ({ body, offsets, skipped_messages: skipped }) => html`
     <${ConfirmButton} title="Reset the offsets?" verb="Reset offsets" perform=${apply}>
       ${warningNotices(preview.result)}
+      ${skipped > 0 && html`<${Notice} tone="warning">This skips up to ${format.plural(skipped, "message")} that the group has not processed.<//>`}
       <p>
         The group <strong><${Name} value=${group.group} /></strong> will have ${summary(offsets)} of ${body.topic}.
       </p>

@@ -1,7 +1,7 @@
 // The settings of a topic and of the cluster, and the dialog that changes one value.
 
 import { useState } from "../../vendor/hooks.js";
-import { get, getSchemas, patch, path } from "../api.js";
+import { describeLoss, get, getSchemas, patch, path } from "../api.js";
 import {
   Badge,
   Card,
@@ -17,7 +17,6 @@ import {
   html,
   useFilter,
 } from "../components.js";
-import { describeLoss } from "../deletion.js";
 import { useForm, usePoll } from "../state.js";
 import { formatSetting, parseSetting, settingHint } from "../units.js";
 

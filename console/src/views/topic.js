@@ -1,7 +1,7 @@
 // One topic: its partitions and hot keys, and the tabs for its messages, groups and settings.
 
 import { useRef } from "../../vendor/hooks.js";
-import { get, path, request } from "../api.js";
+import { describeLoss, get, path, request } from "../api.js";
 import { Chart } from "../chart.js";
 import {
   Badge,
@@ -18,7 +18,6 @@ import {
   isMirrored,
   numberColumn,
 } from "../components.js";
-import { describeLoss } from "../deletion.js";
 import * as format from "../format.js";
 import { usePermissions } from "../permissions.js";
 import { link, usePoll } from "../state.js";

@@ -70,6 +70,13 @@ requests! {
         access: TopicAccess::Read,
         retry: RetrySafety::ReadOnly,
     }
+
+    /// The lowest and the highest possible end of the records that were appended before a time, in milliseconds since the Unix epoch.
+    #[n(7)]
+    FindAppendedBefore(#[n(0)] time_ms: u64) -> (Offset, Offset) {
+        access: TopicAccess::Describe,
+        retry: RetrySafety::ReadOnly,
+    }
 }
 
 /// The response to [`Query::ListRecentMessages`].
@@ -103,6 +110,9 @@ impl Query {
                     .below(leader.partition().partition, end),
                 high_watermark: leader.high_watermark(),
             }),
+            Self::FindAppendedBefore(time_ms) => {
+                QueryResponse::FindAppendedBefore(leader.log().appended_before(time_ms))
+            }
             Self::DescribeMirror => QueryResponse::DescribeMirror(leader.mirror_position()),
             Self::DescribeConflict => QueryResponse::DescribeConflict(leader.recent_conflict),
             Self::DescribeReaders => {

@@ -383,6 +383,9 @@ pub struct ResetResponse<'a> {
     pub topic: Cow<'a, str>,
     pub dry_run: bool,
     pub offsets: Cow<'a, [ResetOffset]>,
+    /// In a dry run, an upper bound of the unprocessed messages that the group would skip, including pending retries.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub skipped_messages: Option<u64>,
     /// Signs of running consumers that are not members of the group, each with its consequence and remedy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,

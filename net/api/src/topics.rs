@@ -385,8 +385,13 @@ pub struct DeletionPreview {
     pub unavailable_partitions: u32,
     /// The groups that have not processed all of the messages, the one that is furthest behind first.
     pub groups: Vec<UnprocessedMessages>,
+    /// The groups whose dead letters are among the messages, each with the most that it may not have redriven.
+    pub unredriven: Vec<UnprocessedMessages>,
     /// Whether there may be further such groups, which the caller may not describe or the broker has not examined.
     pub has_unknown_groups: bool,
+    /// The same in words, for a person who must confirm the change. Null if it deletes nothing.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub warning: Option<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -234,6 +234,7 @@ pub fn lease_warning(leased: u64) -> Option<String> {
 pub fn reset_response(
     request: &ResetRequest,
     offsets: &[ResetOffset],
+    skipped_messages: Option<u64>,
     warnings: Vec<String>,
 ) -> HttpResponse {
     HttpResponse::json(
@@ -242,6 +243,7 @@ pub fn reset_response(
             topic: request.topic.as_str().into(),
             dry_run: request.dry_run,
             offsets: offsets.into(),
+            skipped_messages,
             warnings,
         },
     )

@@ -12,13 +12,14 @@ use corelog_client::admin::AdminClient;
 use corelog_client::batch::{SlotRange, SlotTable};
 use serde::Serialize;
 
-use super::confirmation::{Confirmation, describe_loss};
+use crate::command::confirmation::Confirmation;
 use crate::command::http_client::ConnectionArguments;
 use crate::command::no_such_partition;
+use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Table, cell, optional_cell};
-use crate::units::{format_duration_ms, parse_setting};
+use crate::units::{counted, format_duration_ms, parse_setting};
 
 const RETENTION: &str = "retention.ms";
 
@@ -93,6 +94,37 @@ struct Altered {
     dry_run: bool,
 }
 
+/// Describes what `change` would delete, or returns `None` if that is nothing.
+pub fn describe_loss(
+    brokers: &AdminClient,
+    topic: &str,
+    change: &PreviewDeletionRequest,
+) -> Result<Option<String>, Failure> {
+    let preview = brokers.call(&operations::preview_deletion(topic, change))?;
+    Ok(preview.warning)
+}
+
+/// Names the groups that have to finish stored messages within a shorter retention.
+fn note_backlogs(brokers: &AdminClient, topic: &str, retention_ms: u64, output: &Output) {
+    // Without any retention, all stored messages would be deleted.
+    let all = PreviewDeletionRequest {
+        settings: [(RETENTION.to_owned(), Some("0".to_owned()))].into(),
+        offsets: Vec::new(),
+    };
+    // The topic has already been altered, so a failure only costs the warning.
+    let Ok(preview) = brokers.call(&operations::preview_deletion(topic, &all)) else {
+        return;
+    };
+    for behind in preview.groups.iter().chain(&preview.unredriven) {
+        output.note(&format!(
+            "warning: group {} has not processed up to {} of {topic}, which can be deleted within {}",
+            escape(&behind.group),
+            counted(behind.messages, "message"),
+            format_duration_ms(retention_ms)
+        ));
+    }
+}
+
 /// Changes the settings and the partition count of a topic atomically.
 pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure> {
     let topic = &arguments.topic;
@@ -120,9 +152,10 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
             settings: request.settings.clone(),
             offsets: Vec::new(),
         };
+        let loss = || describe_loss(&brokers, topic, &change);
         if !dry_run {
-            arguments.confirmation.ask(&brokers, topic, &change)?;
-        } else if let Some(loss) = describe_loss(&brokers, topic, &change)? {
+            arguments.confirmation.ask(loss)?;
+        } else if let Some(loss) = loss()? {
             output.note(&loss);
         }
     }
@@ -161,6 +194,7 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
              deleted before their delivery (docs/semantics.md#delays-and-retention)",
             format_duration_ms(new_ms)
         ));
+        note_backlogs(&brokers, topic, new_ms, output);
     }
     if arguments.partitions.is_some() && describe().is_ok_and(is_partitioner_undecided) {
         output.note(&format!(
@@ -290,7 +324,8 @@ pub fn delete_records(arguments: &DeleteRecordsArguments, output: &Output) -> Re
         settings: BTreeMap::new(),
         offsets: offsets.clone(),
     };
-    arguments.confirmation.ask(&brokers, topic, &change)?;
+    let loss = || describe_loss(&brokers, topic, &change);
+    arguments.confirmation.ask(loss)?;
     let results = brokers.list(operations::delete_messages(
         topic,
         &DeleteMessagesRequest { offsets },

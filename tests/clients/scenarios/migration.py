@@ -43,8 +43,10 @@ class Guide:
         words = [self.addresses.get(word, word) for word in shlex.split(command)]
         return try_run(self.program, "--json", *words, env=self.environment, input="")
 
-    def run(self, command):
+    def run(self, command, confirms=False):
         result = self.attempt(command)
+        if confirms and "--yes" in result.stderr:
+            result = self.attempt(f"{command} --yes")
         assert result.returncode == 0, f"{command}\n{result.stdout}{result.stderr}"
         return result.stdout
 
@@ -202,8 +204,8 @@ def use_ordered_retries(guide, target):
     assert processed.index("order-switched-0") < processed.index("order-ordered-0"), "the retry has lost the order of its key"
 
     publish(target, "late", 30)
-    guide.run("group reset billing --topic orders --to-group billing-workers")
-    guide.run("group delete billing-workers")
+    guide.run("group reset billing --topic orders --to-group billing-workers", confirms=True)
+    guide.run("group delete billing-workers", confirms=True)
     guide.run("topic alter orders -c corelog.order=none")
     assert_equal("unread", sorted(value.decode() for *_, value in unread(target, "billing")), sorted(orders("late", 30)))
 

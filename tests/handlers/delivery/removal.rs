@@ -1,5 +1,7 @@
 //! Messages that retention, DeleteRecords or compaction removes before a share group has finished them.
 
+use std::time::Duration;
+
 use corelog_harness::wait;
 use corelog_steps::delivery::payloads;
 use corelog_steps::delivery::removal::{compacted, has_record};
@@ -66,11 +68,50 @@ fn preview_counts_the_messages_that_groups_have_not_processed() {
         assert_eq!(preview["messages"], messages, "{body}: {preview}");
         assert_eq!(preview["groups"], Value::from_iter(groups), "{body}");
         assert_eq!(preview["has_unknown_groups"], false, "{body}");
+        assert_eq!(preview["warning"].is_null(), messages == 0, "{body}");
     }
     assert_eq!(
         fixture.get("/v1/topics/t")["settings"].get("retention.ms"),
         None
     );
+    for (group, to, skipped) in [
+        ("behind", json!("latest"), 3),
+        ("behind", json!({ "offset": 2 }), 1),
+        ("done", json!("earliest"), 0),
+        ("workers", json!("latest"), 2),
+        ("workers", json!("earliest"), 0),
+        ("new", json!("latest"), 0),
+    ] {
+        let body = json!({ "topic": "t", "to": to, "dry_run": true });
+        let reset = fixture.post(&format!("/v1/groups/{group}/offsets:reset"), body);
+        assert_eq!(reset["skipped_messages"], skipped, "{group} to {to}");
+    }
+}
+
+#[test]
+fn preview_uses_append_times_and_counts_retries_that_outlive_the_log() {
+    let fixture = Fixture::standalone();
+    let clock = fixture.cluster.clock;
+    let preview = |body| fixture.post("/v1/topics/t/messages:preview-deletion", body);
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
+    let created_at_ms = clock.now_ms() + 1_800_000;
+    let message = json!({ "message_key": "a", "payload": "", "created_at_ms": created_at_ms });
+    fixture.publish_json("t", json!([message, message]));
+    fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "");
+    wait::until("the second message is in its lane", || {
+        fixture.get("/v1/groups/g")["partitions"][0]["share"]["lane_bytes"].as_u64() > Some(0)
+    });
+    clock.jump(Duration::from_secs(20));
+    let change = json!({ "settings": { "retention.ms": "10000" } });
+    assert_eq!(preview(change.clone())["messages"], 2);
+
+    fixture.call("PATCH", "/v1/topics/t", &change);
+    clock.advance_until("the log is empty", || {
+        fixture.get("/v1/topics/t")["partition_states"][0]["log_start_offset"] == 2
+    });
+    let deletion = preview(json!({}));
+    assert_eq!(deletion["groups"][0]["group"], "g", "{deletion}");
+    assert!(deletion["warning"].is_string(), "{deletion}");
 }
 
 #[test]

@@ -324,7 +324,7 @@ fn consumer_group_with_only_retry_logs_is_listed_until_it_is_deleted() {
         0,
         "group expired: Empty",
     );
-    assert_prints(&fixture, "group delete expired", 0, "deleted");
+    assert_prints(&fixture, "group delete expired -y", 0, "deleted");
     assert_eq!(names(), json!(["a", "z"]));
 }
 

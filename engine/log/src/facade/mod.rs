@@ -488,6 +488,22 @@ impl Log {
         }
     }
 
+    /// The lowest and the highest possible end of the records that were appended before `time_ms`. Only the last append to
+    /// each segment has a time, which is unknown until its seal is read.
+    pub fn appended_before(&self, time_ms: u64) -> (Offset, Offset) {
+        let segments = &self.store.segments;
+        let mut lowest = Offset::ZERO;
+        for segment in segments.iter() {
+            let end = segments.after(segment.base()).unwrap_or(self.end());
+            match segment.last_append_ms() {
+                Some(append_ms) if append_ms < time_ms => lowest = end,
+                Some(_) => return (lowest, end),
+                None => {}
+            }
+        }
+        (lowest, self.end())
+    }
+
     /// Bytes appended but not yet durable. The owner rejects publishes above
     /// [`STAGED_BYTES_PER_PARTITION_MAX`](corelog_base::limits::STAGED_BYTES_PER_PARTITION_MAX).
     pub fn staged_bytes(&self) -> u64 {

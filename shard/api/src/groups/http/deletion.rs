@@ -8,6 +8,8 @@ use corelog_api::topics::{DeletionPreview, UnprocessedMessages};
 use corelog_engine::controller::TopicChange;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::{Isolation, OffsetQuery, TopicSettings};
+use corelog_engine::operation::ToLeader;
+use corelog_engine::partition::query::FindAppendedBefore;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FindOffset, GroupListing, PartitionDescription};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
@@ -15,7 +17,9 @@ use corelog_net::http::deletion::{
     PreviewedChange, deletion_preview_response, validate_deletion_preview,
 };
 use corelog_net::http::{HttpResponse, Problem};
+use corelog_net::text::counted;
 use corelog_runtime::tenants::consume_budget;
+use corelog_tuning::quantity::Unit;
 
 use super::lag::{combine, retained_bytes};
 use crate::http::context::RequestContext;
@@ -24,19 +28,16 @@ use crate::service::Service;
 /// Maximum number of groups that are examined, because each costs a request to its coordinator and its retry logs.
 const GROUPS_MAX: usize = 100;
 
-/// The settings whose change can delete messages.
-const DELETING_SETTINGS: [&str; 4] = [
-    "cleanup.policy",
-    "remote.storage.enable",
-    "retention.bytes",
-    "retention.ms",
-];
+/// Maximum number of groups that the warning names.
+const NAMED_GROUPS_MAX: usize = 5;
 
 /// The part of each partition that would be deleted, as a log that ends at the first offset that remains.
-type Prefixes = BTreeMap<PartitionId, PartitionDescription>;
+pub(super) type Prefixes = BTreeMap<PartitionId, PartitionDescription>;
 
 /// Which messages of a partition a change deletes.
 enum Extent {
+    /// All, and the copies that share groups keep of messages that retention has deleted.
+    Topic,
     All,
     Below(BTreeMap<PartitionIndex, Offset>),
     /// Those beyond the limits that the change lowers.
@@ -68,14 +69,14 @@ impl Extent {
     fn affects(&self, partition: PartitionId) -> bool {
         match self {
             Self::Below(offsets) => offsets.contains_key(&partition.partition),
-            Self::All | Self::Beyond { .. } => true,
+            Self::Topic | Self::All | Self::Beyond { .. } => true,
         }
     }
 
     /// The first offset that remains regardless of the age of the messages.
     fn end(&self, partition: PartitionId, log: &PartitionDescription) -> Offset {
         match self {
-            Self::All => log.high_watermark,
+            Self::Topic | Self::All => log.high_watermark,
             Self::Below(offsets) => *offsets.get(&partition.partition).unwrap_or(&Offset::ZERO),
             Self::Beyond {
                 bytes,
@@ -140,8 +141,53 @@ pub(crate) async fn preview_deletion(
     if !prefixes.is_empty() {
         let owner = service.viewing(Some(&tenant))?;
         add_groups(&owner, &name, &prefixes, &mut preview).await;
+        add_dead_letters(&owner, &name, &mut preview).await;
     }
+    preview.warning = describe_loss(topic, &preview);
     Ok(deletion_preview_response(&preview))
+}
+
+/// `None` if nothing would be deleted.
+fn describe_loss(topic: &str, preview: &DeletionPreview) -> Option<String> {
+    let unavailable = preview.unavailable_partitions;
+    if preview.messages == 0 && unavailable == 0 {
+        return None;
+    }
+    let mut text = format!(
+        "this permanently deletes up to {} ({}) of topic {topic}",
+        counted(preview.messages, "message"),
+        Unit::Bytes.format(preview.bytes as f64)
+    );
+    if unavailable > 0 {
+        text += &format!(
+            "; that omits {}",
+            counted(unavailable, "unavailable partition")
+        );
+    }
+    for behind in preview.groups.iter().take(NAMED_GROUPS_MAX) {
+        text += &format!(
+            "; group {:.80} has not processed {} of them",
+            behind.group, behind.messages
+        );
+    }
+    for owner in preview.unredriven.iter().take(NAMED_GROUPS_MAX) {
+        text += &format!(
+            "; they include up to {} that group {:.80} has not redriven",
+            counted(owner.messages, "dead letter"),
+            owner.group
+        );
+    }
+    let unnamed = preview.groups.len().saturating_sub(NAMED_GROUPS_MAX)
+        + preview.unredriven.len().saturating_sub(NAMED_GROUPS_MAX);
+    if unnamed > 0 {
+        text += &format!("; the same holds for {}", counted(unnamed, "more group"));
+    }
+    if preview.has_unknown_groups {
+        text += "; not all groups could be checked";
+    } else if preview.groups.is_empty() && preview.unredriven.is_empty() && unavailable == 0 {
+        text += "; no group has any of them left to process";
+    }
+    Some(text)
 }
 
 /// `None` if the change deletes nothing.
@@ -152,14 +198,10 @@ async fn extent_of(
     change: PreviewedChange,
 ) -> Result<Option<Extent>, Problem> {
     let settings = match change {
-        PreviewedChange::DeleteTopic => return Ok(Some(Extent::All)),
+        PreviewedChange::DeleteTopic => return Ok(Some(Extent::Topic)),
         PreviewedChange::DeleteMessages(offsets) => return Ok(Some(Extent::Below(offsets))),
         PreviewedChange::Settings(settings) => settings,
     };
-    let mut names = settings.iter().map(|(name, _)| name.as_str());
-    if !names.any(|name| DELETING_SETTINGS.contains(&name)) {
-        return Ok(None);
-    }
     let change = TopicChange {
         topic,
         settings,
@@ -178,24 +220,13 @@ async fn measure(
     preview: &mut DeletionPreview,
 ) -> Prefixes {
     let logs = context.service.partitions().describe(partitions).await;
-    let mut lookups = Vec::new();
-    if let Extent::Beyond {
-        age_ms: Some(age_ms),
-        ..
-    } = *extent
-    {
-        let oldest_ms = context.shard.now().wall.0.saturating_sub(age_ms);
-        lookups.extend(partitions.iter().map(|&partition| {
-            Ok(FindOffset {
-                partition,
-                query: OffsetQuery::AtOrAfterMs(oldest_ms),
-                leader_epoch: None,
-                isolation: Isolation::ReadUncommitted,
-                reader: None,
-            })
-        }));
-    }
-    let first_young = context.service.partitions().call_each(lookups).await;
+    let expired = match *extent {
+        Extent::Beyond {
+            age_ms: Some(age_ms),
+            ..
+        } => find_expired(context, partitions, age_ms).await,
+        _ => Vec::new(),
+    };
     let mut prefixes = Prefixes::new();
     for (index, (&id, log)) in partitions.iter().zip(logs).enumerate() {
         consume_budget().await;
@@ -203,12 +234,8 @@ async fn measure(
             preview.unavailable_partitions += 1;
             continue;
         };
-        let mut end = extent.end(id, &log);
-        if let Some(found) = first_young.get(index) {
-            // After a failed lookup, as during an outage of the object store, any message may be too old.
-            let offset = found.as_ref().ok().and_then(|found| found.offset);
-            end = end.max(offset.unwrap_or(log.high_watermark));
-        }
+        let expired_end = expired.get(index).copied().unwrap_or_default();
+        let end = extent.end(id, &log).max(expired_end);
         let prefix = PartitionDescription {
             high_watermark: end.min(log.high_watermark),
             ..log
@@ -216,10 +243,44 @@ async fn measure(
         if length(&prefix) > 0 {
             preview.messages += length(&prefix);
             preview.bytes += scale(retained_bytes(&log), length(&prefix), length(&log));
+        }
+        let may_have_copies = matches!(extent, Extent::Topic) && log.high_watermark > Offset::ZERO;
+        if length(&prefix) > 0 || may_have_copies {
             prefixes.insert(id, prefix);
         }
     }
     prefixes
+}
+
+/// The end of the messages in each partition that are older than `age_ms`. It may exceed the high watermark.
+///
+/// Retention uses append times, which a log has only for whole segments. Between those, timestamps take their place.
+async fn find_expired(
+    context: &RequestContext,
+    partitions: &[PartitionId],
+    age_ms: u64,
+) -> Vec<Offset> {
+    let oldest_ms = context.shard.now().wall.0.saturating_sub(age_ms);
+    let by_append = |&partition| Ok(ToLeader(partition, FindAppendedBefore(oldest_ms)));
+    let by_timestamp = |&partition| {
+        Ok(FindOffset {
+            partition,
+            query: OffsetQuery::AtOrAfterMs(oldest_ms),
+            leader_epoch: None,
+            isolation: Isolation::ReadUncommitted,
+            reader: None,
+        })
+    };
+    let leaders = context.service.partitions();
+    let bounds = leaders.call_each(partitions.iter().map(by_append)).await;
+    let first_young = leaders.call_each(partitions.iter().map(by_timestamp)).await;
+    let ends = bounds.into_iter().zip(first_young).map(|(bounds, found)| {
+        // After a failed lookup, as during an outage of the object store, any message may be too old.
+        let (lowest, highest) = bounds.unwrap_or((Offset(u64::MAX), Offset(u64::MAX)));
+        let estimate = found.ok().and_then(|found| found.offset);
+        estimate.unwrap_or(highest).min(highest).max(lowest)
+    });
+    ends.collect()
 }
 
 /// Adds the groups that have not processed all of `prefixes`.
@@ -253,10 +314,30 @@ async fn add_groups(
         }
     }
     preview.groups.sort_by_key(|group| Reverse(group.messages));
+    // A share group also loses its copies of messages that are no longer in the log.
+    let most = preview.groups.first().map_or(0, |group| group.messages);
+    preview.messages = preview.messages.max(most);
+}
+
+/// Adds the groups for which `topic` holds dead letters.
+async fn add_dead_letters(service: &Service, topic: &str, preview: &mut DeletionPreview) {
+    let (counts, is_complete) = service.lag().unredriven_in(topic, GROUPS_MAX).await;
+    preview.has_unknown_groups |= !is_complete;
+    for (group, count) in counts {
+        let messages = count.min(preview.messages);
+        if messages > 0 {
+            preview
+                .unredriven
+                .push(UnprocessedMessages { group, messages });
+        }
+    }
+    preview
+        .unredriven
+        .sort_by_key(|group| Reverse(group.messages));
 }
 
 /// The lag of the group if the partitions ended with their prefixes.
-async fn count_unprocessed(
+pub(super) async fn count_unprocessed(
     service: &Service,
     group: &str,
     prefixes: &Prefixes,
@@ -272,9 +353,8 @@ async fn count_unprocessed(
     let mut total = 0;
     for lag in combine(&positions, &shares, logs).into_values() {
         let stats = lag.stats?;
-        // The unfinished messages of a share group may lie beyond the prefix.
-        let first = lag.committed.unwrap_or(Offset::ZERO);
-        let first = first.max(stats.log_start_offset).get();
+        // The unfinished messages of a share group may lie beyond the prefix, or below the log start.
+        let first = lag.committed.unwrap_or(Offset::ZERO).get();
         let span = stats.high_watermark.get().saturating_sub(first);
         total += lag.records(&stats).min(span);
     }

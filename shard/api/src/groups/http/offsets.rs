@@ -19,6 +19,7 @@ use corelog_net::http::reset::{
 use corelog_net::http::{HttpResponse, Problem, RetainedRange};
 use corelog_runtime::tenants::{collect_yielding, consume_budget};
 
+use super::deletion::{Prefixes, count_unprocessed};
 use crate::http::context::{RequestContext, entry_work, offload_if_large};
 use crate::share;
 
@@ -144,7 +145,25 @@ pub(crate) async fn reset_offsets(
         offset: offset.get(),
     };
     let offsets: Vec<ResetOffset> = targets.iter().map(to_reset_offset).collect();
-    Ok(reset_response(&request, &offsets, warnings))
+    let skipped = if request.dry_run {
+        let prefixes = passed_prefixes(&targets, &log_state);
+        Some(count_unprocessed(&context.service, group, &prefixes).await?)
+    } else {
+        None
+    };
+    Ok(reset_response(&request, &offsets, skipped, warnings))
+}
+
+/// The part of each log below its target.
+fn passed_prefixes(targets: &[(PartitionId, Offset)], logs: &[PartitionDescription]) -> Prefixes {
+    let prefixes = targets.iter().zip(logs).map(|(&(partition, target), log)| {
+        let prefix = PartitionDescription {
+            high_watermark: target,
+            ..*log
+        };
+        (partition, prefix)
+    });
+    prefixes.collect()
 }
 
 async fn partitions_to_reset(

@@ -10,7 +10,7 @@ use corelog_engine::partition::gaps::{NextRecord, SEARCH_BYTES_MAX, search_read}
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Fetch, FetchPartition, Request, Response};
 use corelog_engine::share::{DescribeShare, ShareStatus, SubscriptionKind};
-use corelog_engine::tenant::TopicAccess;
+use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_runtime::channel::reply;
 use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::timeout;
@@ -167,6 +167,55 @@ impl Lag<'_> {
             return 0;
         }
         open.min(self.retained_records(retaining).await.unwrap_or(u64::MAX))
+    }
+
+    /// The groups of the viewed tenant whose dead letters go to `topic`, with the topics from which those come.
+    fn writers_of_dead_letters(self, topic: &str) -> BTreeMap<String, Vec<TopicId>> {
+        let mut groups = BTreeMap::<String, Vec<TopicId>>::new();
+        self.service.shard.image(|image| {
+            for retry_topic in image.retry_topics_in(self.service.viewed_tenant()) {
+                if let Some(subscription) = &retry_topic.subscription
+                    && let Some(policy) = image.retry_policy(retry_topic.id)
+                    && policy.dead_letter_topic == topic
+                {
+                    let sources = groups.entry(subscription.group.clone()).or_default();
+                    sources.push(subscription.source);
+                }
+            }
+        });
+        groups
+    }
+
+    /// For each group that sends its dead letters to `topic`, counts those that it has not redriven, including any that were
+    /// skipped or deleted. Also returns whether those are all groups: it omits the unavailable ones, those that the principal may
+    /// not describe, and any beyond `groups_max`.
+    pub async fn unredriven_in(self, topic: &str, groups_max: usize) -> (Vec<(String, u64)>, bool) {
+        let groups = self.writers_of_dead_letters(topic);
+        let mut is_complete = groups.len() <= groups_max;
+        let mut counts = Vec::new();
+        for (group, sources) in groups.into_iter().take(groups_max) {
+            if !self
+                .service
+                .permits(Action::Group(GroupAccess::Describe, &group))
+            {
+                is_complete = false;
+                continue;
+            }
+            let tenant = self.service.viewed_tenant_id();
+            let mut count = 0_u64;
+            for (source, log) in self.share_statuses(tenant, &group).await {
+                match log.status {
+                    _ if !sources.contains(&source.topic) => {}
+                    Ok(ShareStatus { totals, .. }) => {
+                        let unredriven = totals.dead_lettered.saturating_sub(totals.redriven);
+                        count = count.saturating_add(unredriven);
+                    }
+                    Err(_) => is_complete = false,
+                }
+            }
+            counts.push((group, count));
+        }
+        (counts, is_complete)
     }
 
     /// `None` if a partition is unavailable, or if the principal may not describe the topic.
