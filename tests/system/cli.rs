@@ -958,6 +958,12 @@ fn lowering_the_retention_of_stored_messages_warns() {
     assert!(warns("-c retention.ms=1h --dry-run"));
     assert!(!warns("-c retention.ms=-1"));
     assert!(warns("--delete-config retention.ms"));
+
+    shell.run("group reset billing --topic t --to earliest", "");
+    let lowered = shell.try_run("topic alter t -c retention.ms=1h", "");
+    let notes = String::from_utf8_lossy(&lowered.stderr);
+    let backlog = "group billing has not processed up to 1 message";
+    assert!(notes.contains(backlog), "{notes}");
 }
 
 #[test]

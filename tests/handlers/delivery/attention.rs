@@ -45,6 +45,24 @@ fn failures_are_listed_until_their_remedy_is_applied() {
         "invalid",
     );
     wait_for_findings(&fixture, json!([["paused_keys", "g"]]));
+
+    // The key outlives its dead letter, and then only a skip resumes it.
+    let listed = fixture.get("/v1/groups/g/dead-letters?topic=ordered");
+    let path = format!(
+        "/v1/topics/{}",
+        listed["dead_letter_topic"].as_str().unwrap()
+    );
+    let warning = "up to 1 dead letter that group g has not redriven";
+    wait::for_state(
+        || fixture.post(&format!("{path}/messages:preview-deletion"), json!({})),
+        |preview| {
+            preview.to_string().contains(warning) && !preview.to_string().contains("no group")
+        },
+    );
+    fixture.call("DELETE", &path, &Value::Null);
+    let redrive = json!({ "topic": "ordered" });
+    let (_, problem) = fixture.request("POST", "/v1/groups/g/redrives", &redrive);
+    assert!(problem.to_string().contains("group skip"), "{problem}");
     fixture.post(
         "/v1/groups/g/keys:skip",
         json!({ "topic": "ordered", "message_key": "a" }),
