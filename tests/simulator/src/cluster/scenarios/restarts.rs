@@ -61,6 +61,8 @@ fn planned_restart(world: &mut World, variant: u64) -> CheckResult {
     world.stop_broker(broker);
     world.publish_batches(3)?;
     world.expect(world.epoch() == epoch, "the exit causes no election")?;
+    // A promise that reaches a former controller loses the election, and a return is given up after three of those.
+    world.consensus.previous_leader = None;
     world.restart_broker(broker);
     if is_drain {
         set_drained(world, false)?;
