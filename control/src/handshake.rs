@@ -18,7 +18,7 @@ use sha2::{Digest, Sha256};
 const MAGIC: [u8; 8] = *b"clogpeer";
 
 /// The oldest and newest versions of the peer protocol that this build supports.
-pub const VERSIONS: (u16, u16) = (8, 8);
+pub const VERSIONS: (u16, u16) = (9, 9);
 
 const PROOF_BYTES: usize = 32;
 /// Size of a [`challenge`] in bytes.
@@ -418,7 +418,7 @@ mod tests {
             run_handshake(&server_secret, &server_secret, other, |_| {}),
             (Err(mismatch(CLUSTER, other)), Err(mismatch(other, CLUSTER)))
         );
-        for (oldest, newest) in [(1, 2), (3, 3), (9, 9)] {
+        for (oldest, newest) in [(1, 2), (3, 3), (99, 99)] {
             let set_versions = |header: &mut Vec<u8>| (header[8], header[10]) = (oldest, newest);
             let peer = (oldest.into(), newest.into());
             let error = HandshakeError::Version { peer };
