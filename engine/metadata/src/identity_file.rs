@@ -12,7 +12,7 @@ use super::frame::{DecodeError, Format};
 
 /// The format version of the data directory. A broker checks it before it writes anything, so it rises with every
 /// incompatible change of a file in the directory.
-const VERSION: u32 = 7;
+const VERSION: u32 = 8;
 
 const LIST_VERSION: u32 = 2;
 

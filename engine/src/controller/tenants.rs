@@ -59,6 +59,7 @@ pub fn reset_initial_operator(
             tenant,
             role,
             credentials: credentials.into(),
+            allows_external_login: true,
         },
         Some(_) => {
             let patch = UserPatch {

@@ -133,7 +133,7 @@ impl fmt::Display for AuthError {
             }
             Self::Expired => "the token or certificate has expired",
             Self::UnknownSubject => {
-                "the subject of the token or certificate is not a user; create the user"
+                "the subject of the token or certificate is not a user that an operator has created; create the user as an operator"
             }
             Self::IdentityMismatch => "a connection cannot act or re-authenticate as another user",
             Self::Stale => "the broker has lost contact with the controller; use another broker",

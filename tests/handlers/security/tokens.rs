@@ -30,7 +30,10 @@ fn tokens_are_validated_and_sessions_end_unless_they_are_renewed() {
         .issuer(path.display(), None)
         .cores(1)
         .start();
-    secured.create_user("default", "alice", "admin");
+    let alice = secured.create_user("default", "alice", "admin");
+    let claimed = json!({ "name": "claimed", "role": "user" });
+    let created = secured.request(0, &alice, "POST", "/v1/users", &claimed);
+    assert_eq!(created.status, 201);
     let short = secured.anonymous().with_token(&key.token("alice", 60));
     let [mut expiring, mut renewed] = [(); 2].map(|()| secured.kafka(0, &short));
     let response = renewed
@@ -59,6 +62,7 @@ fn tokens_are_validated_and_sessions_end_unless_they_are_renewed() {
         (changed("exp", Value::Null), "required"),
         (changed("exp", json!(1)), "expired"),
         (changed("sub", json!("unknown")), "not a user"),
+        (changed("sub", json!("claimed")), "an operator"),
     ] {
         assert_eq!(
             whoami(&secured, &secured.anonymous().with_token(&token)),

@@ -55,6 +55,8 @@ pub enum RegistryChange {
         role: Role,
         #[cbor(n(3), decode_with = "bounded::<2, _, _>")]
         credentials: Vec<ScramCredential>,
+        #[n(4)]
+        allows_external_login: bool,
     },
     /// Changes the role or credentials of a user, who must belong to `tenant`.
     #[n(4)]

@@ -86,6 +86,10 @@ pub struct User {
     /// At most one per mechanism. Empty if the user has only tokens or certificates.
     #[cbor(n(3), decode_with = "bounded::<2, _, _>")]
     pub credentials: Vec<ScramCredential>,
+    /// Whether tokens and certificates with the user's name can log in. Only the users that an operator has created allow this.
+    /// Otherwise the admin of any tenant could take an unused name, and receive the records of its client.
+    #[n(4)]
+    pub allows_external_login: bool,
 }
 
 /// A user without its secrets.

@@ -267,14 +267,14 @@ fn truncated_or_corrupt_identity_file_is_rejected() {
 
 #[test]
 fn other_data_directory_version_is_reported_regardless_of_contents() {
-    for version in [1, 2, 3, 4, 5, 6, 8] {
+    for version in [1, 2, 3, 4, 5, 6, 7, 9] {
         let mut bytes = identity().encode();
         bytes[8] = version;
         bytes.extend_from_slice(&[1; 100]);
         let error = DecodeError::UnsupportedVersion {
             context: "the data directory",
             version: version.into(),
-            supported: 7..=7,
+            supported: 8..=8,
         };
         assert_eq!(DataDirectoryIdentity::decode(&bytes), Err(error));
     }

@@ -73,6 +73,7 @@ pub(crate) fn create_user(tenant: TenantId, name: &str, role: Role) -> Change {
         tenant,
         role,
         credentials: vec![credential()],
+        allows_external_login: true,
     }
 }
 

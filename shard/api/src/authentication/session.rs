@@ -225,7 +225,7 @@ impl Session {
             .ok()
             .and_then(|certificate| certificate.user.as_deref());
         user.ok_or(AuthError::InvalidCertificate)
-            .and_then(|user| Login::current(&self.shard, user).ok_or(AuthError::UnknownSubject))
+            .and_then(|user| Login::external(&self.shard, user))
             .and_then(|login| self.log_in("certificate", login, routing))
             .map_err(|error| self.record_failure("certificate", user.unwrap_or_default(), error))
     }

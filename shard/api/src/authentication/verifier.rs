@@ -43,12 +43,28 @@ pub(crate) struct Login {
 impl Login {
     /// A login with the user's current credential version, or `None` if there is no such user.
     pub(super) fn current(shard: &Shard, user: &str) -> Option<Self> {
-        Some(Self {
-            version: credential_version(shard, user)?,
+        Some(Self::new(user, credential_version(shard, user)?))
+    }
+
+    /// Like [`Self::current`], for the subject of a token or a certificate.
+    pub(super) fn external(shard: &Shard, subject: &str) -> Result<Self, AuthError> {
+        let version = shard.image(|image| {
+            let user = image.registry().user(subject)?;
+            user.allows_external_login.then_some(user.version)
+        });
+        Ok(Self::new(
+            subject,
+            version.ok_or(AuthError::UnknownSubject)?,
+        ))
+    }
+
+    fn new(user: &str, version: CredentialVersion) -> Self {
+        Self {
+            version,
             user: user.into(),
             expires: None,
             key: None,
-        })
+        }
     }
 
     /// Whether the broker may have missed a revocation. Operators and monitors can still log in to diagnose the outage.
@@ -187,7 +203,7 @@ impl Verifier {
         Ok(Login {
             expires: Some(token.expires),
             key: Some(token.key),
-            ..Login::current(shard, &token.user).ok_or(AuthError::UnknownSubject)?
+            ..Login::external(shard, &token.user)?
         })
     }
 

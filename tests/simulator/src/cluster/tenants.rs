@@ -62,6 +62,7 @@ impl World {
             name: USER.into(),
             tenant: self.plan.tenant_id(),
             role: Role::Admin,
+            allows_external_login: true,
             credentials: vec![ScramCredential {
                 mechanism: ScramMechanism::Sha256,
                 iterations: 4_096,

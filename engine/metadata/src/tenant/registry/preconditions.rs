@@ -78,6 +78,7 @@ impl Registry {
                 tenant,
                 role,
                 credentials,
+                ..
             } => self.check_new_user(name, *tenant, *role, credentials),
             RegistryChange::AlterUser {
                 name,

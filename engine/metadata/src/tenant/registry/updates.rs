@@ -63,7 +63,8 @@ impl Registry {
                 tenant,
                 role,
                 credentials,
-            } => Some(self.create_user(name, *tenant, *role, credentials)),
+                allows_external_login,
+            } => Some(self.create_user(name, *tenant, *role, credentials, *allows_external_login)),
             RegistryChange::AlterUser { name, patch, .. } => {
                 let user = self.users.get_mut(name)?;
                 *user = patch.applied_to(user, self.last_version);
@@ -98,6 +99,7 @@ impl Registry {
                 TenantId::ZERO,
                 Role::Operator,
                 credentials,
+                true,
             )),
         }
     }
@@ -159,12 +161,14 @@ impl Registry {
         tenant: TenantId,
         role: Role,
         credentials: &[ScramCredential],
+        allows_external_login: bool,
     ) -> TenantId {
         let user = User {
             tenant,
             role,
             version: self.last_version,
             credentials: credentials.into(),
+            allows_external_login,
         };
         self.insert_user(name.into(), user);
         tenant

@@ -97,12 +97,14 @@ impl Users<'_> {
         let resource = format!("user {name:.128} tenant={tenant:.128}")
             + &format!(" role={role:?}").to_lowercase();
         let name = name.to_owned();
+        let allows_external_login = self.service.is_operator();
         let committed = self.service.change_registry(false, move |registry| {
             Ok(RegistryChange::CreateUser {
                 name: name.clone(),
                 tenant: registry.require_tenant(&tenant)?.id,
                 role,
                 credentials: credentials.clone(),
+                allows_external_login,
             })
         });
         self.service
@@ -165,6 +167,7 @@ impl Users<'_> {
         let name = name.to_owned();
         let scope = self.user_scope();
         let own_tenant = self.service.principal().tenant_id;
+        let allows_external_login = self.service.is_operator();
         let creates = mode == PatchMode::CreateIfMissing && patch.delete_credentials.is_empty();
         let committed = self.service.change_registry(false, move |registry| {
             let name = name.clone();
@@ -189,6 +192,7 @@ impl Users<'_> {
                     tenant: own_tenant,
                     role: patch.role.unwrap_or(Role::User),
                     credentials: patch.set_credentials,
+                    allows_external_login,
                 }),
                 Err(error) => Err(error),
             }
