@@ -92,6 +92,16 @@ tests:
               summary: "a: p99 publish latency is 475ms"
               runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogpublishesslow
 
+  - name: a broker that starts with an empty disk pages nobody
+    interval: 1m
+    input_series:
+      - {series: 'up{job="corelog", instance="a"}', values: "1x5"}
+      - {series: 'corelog_log_failures_total{job="corelog", instance="a", core="0"}', values: "0 23x4"}
+      - {series: 'corelog_replicas_lost_total{job="corelog", instance="a", core="0"}', values: "0 23x4"}
+      - {series: 'corelog_process_uptime_seconds{job="corelog", instance="a"}', values: "0+60x5"}
+    alert_rule_test:
+      - {alertname: CorelogLogStopped, eval_time: 5m, exp_alerts: []}
+
   - name: one stopped broker pages nobody, but the last one does
     interval: 1m
     input_series:

@@ -91,10 +91,13 @@ groups:
           runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogfollowerbehind
 
       - alert: CorelogLogStopped
-        # increase() misses what a starting broker finds before its first scrape.
+        # A lost replica is copied again without help. increase() misses what a starting broker finds before its first scrape.
         expr: >
-          sum by (instance) (increase(corelog_log_failures_total[10m])) > 0
-          or (sum by (instance) (corelog_log_failures_total) > 0 and on (instance) corelog_process_uptime_seconds < 600)
+          sum by (instance) (increase(corelog_log_failures_total[10m])) > sum by (instance) (increase(corelog_replicas_lost_total[10m]))
+          or (
+            sum by (instance) (corelog_log_failures_total) > sum by (instance) (corelog_replicas_lost_total)
+            and on (instance) corelog_process_uptime_seconds < 600
+          )
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: a disk error or corruption has stopped a partition's log"
@@ -125,7 +128,7 @@ groups:
         expr: corelog_disk_level{level="full"} == 1
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }}: the disk is full; publishes are rejected"
+          summary: "{{ $labels.instance }}: the disk is full, so its replicas store no more records"
           runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogdiskfull
 
       - alert: CorelogDiskLow
@@ -133,7 +136,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }}: the disk is nearly full; topic creation is rejected"
+          summary: "{{ $labels.instance }}: the disk is nearly full"
           runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogdisklow
 
       - alert: CorelogDriveFullSoon
