@@ -26,9 +26,9 @@ const NAMED_LINKS_MAX: usize = 10;
 /// Maximum number of topics listed in one problem.
 const NAMED_TOPICS_MAX: usize = 100;
 
-const FREE_SPACE: &str = "free space: find the largest topics with `corelog topic list` (for all tenants, with the metric \
-    corelog_topic_log_bytes), and run `corelog topic delete` or lower retention.ms with `corelog topic alter`; \
-    retention.bytes does not delete the segment that is being written";
+const FREE_SPACE: &str = "free space: enlarge the volume or remove other programs' files from it; otherwise find the largest \
+    topics with `corelog topic list` (for all tenants, with the metric corelog_topic_log_bytes), and run `corelog topic delete` \
+    or lower retention.ms with `corelog topic alter`; retention.bytes does not delete the segment that is being written";
 
 const FREE_INODES: &str = "delete the files of other programs, or run `corelog topic delete`; `df -i` shows the free inodes";
 
@@ -245,7 +245,7 @@ impl ClusterHealth {
                 (Some(state), _) if !is_running => (
                     state,
                     format!(
-                        "start it or restore its network; if it is lost for good, add a broker and run `corelog cluster decommission {id}`"
+                        "start it, with an empty disk if that is lost, or restore its network; if the machine is lost, add a broker and run `corelog cluster decommission {id}`"
                     ),
                 ),
                 (_, DiskLevel::Full) if lacks_inodes => (
