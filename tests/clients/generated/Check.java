@@ -43,7 +43,7 @@ public class Check {
         api.resetOffsets("audit", new ResetRequest().topic("orders").to(new ResetTarget(new ResetTargetOffset().offset(1L))));
         api.resetOffsets("audit", new ResetRequest().topic("orders").to(new ResetTarget(ResetTargetName.RESET_TARGET_NAME_EARLIEST)));
         api.describeTopic("orders");
-        api.describeGroup("workers");
+        api.describeGroup("workers", null);
         api.describeCluster();
         api.describeConfig();
         try {
