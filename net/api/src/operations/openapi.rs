@@ -14,7 +14,7 @@ use crate::payloads::SignedToken;
 const HEAD_ERRORS: &[u16] = &[400, 413, 414, 417, 431, 501];
 
 /// Error statuses for credentials that are invalid, insufficient, or cannot be verified at the moment.
-const ACCESS_ERRORS: &[u16] = &[401, 403, 429];
+const ACCESS_ERRORS: &[u16] = &[401, 403, 429, 503];
 
 /// Error statuses for a body that times out, has an unsupported type, or exceeds the memory budget.
 const BODY_ERRORS: &[u16] = &[408, 415, 429];
