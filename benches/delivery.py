@@ -22,6 +22,7 @@ import time
 sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
 
 import kafka
+import queue_plot
 import queues
 from fixtures import Corelog
 from processes import ROOT, progress, run, split_cpus, start, wait_for
@@ -147,6 +148,9 @@ def compare():
         with running(kinds, 3) as started:
             results |= {queue.title: queues.measure(queue, ARGUMENTS.quick) for queue in started}
     print(queues.table(results))
+    if ARGUMENTS.plots:
+        ARGUMENTS.plots.mkdir(parents=True, exist_ok=True)
+        queue_plot.save(queues.panels(results), ARGUMENTS.plots / "work-queues.json")
     if any(counts["lost"] or counts["out_of_order"] for trials in results["corelog"].values() for _, counts in trials):
         missed.append("corelog lost or reordered messages")
 
@@ -182,6 +186,7 @@ if __name__ == "__main__":
     parser.add_argument("--release", type=pathlib.Path, default=ROOT / "target/release", help="the directory of the release build")
     parser.add_argument("--zones", type=int, choices=(1, 3), default=1, help="brokers, except in the parts `parked` and `compare`")
     parser.add_argument("--only", action="append", choices=PARTS)
+    parser.add_argument("--plots", type=pathlib.Path, metavar="DIRECTORY", help="plot the results of the part `compare`")
     parser.add_argument("--quick", action="store_true", help="smoke test of `key_order`, `scaling` and `compare`, with few messages")
     ARGUMENTS = parser.parse_args()
     ARGUMENTS.directory.mkdir(parents=True, exist_ok=True)

@@ -275,8 +275,11 @@ def measure(queue, is_quick):
     return results
 
 
-def table(results):
-    """Formats the results by system. A cell has the best round, and the faults of the round that had the most."""
+def rows(results):
+    """Returns the cells of each row: a system, a value to plot or None, and a text.
+
+    A cell has the best round, and the faults of the round that had the most.
+    """
     def faults(trials):
         lost, duplicated = (max(counts[name] for _, counts in trials) for name in ("lost", "duplicated"))
         reordered = max(counts["out_of_order"] / counts["published"] for _, counts in trials)
@@ -285,22 +288,37 @@ def table(results):
 
     def latency(trials):
         p99, median = min(result for result, _ in trials)
-        return f"{median:.0f} and {p99:.0f}{faults(trials)}"
+        return p99, f"{p99:.0f} (median {median:.0f}){faults(trials)}"
 
     def poison(counts):
         successors = f"{counts['held']:,} later messages wait" if counts["held"] else "its key continues"
-        return f"{counts['poison_attempts'] / counts['poison']:.2g} attempts; {successors}"
+        return None, f"{counts['poison_attempts'] / counts['poison']:.2g} attempts; {successors}"
 
     def rate(trials):
-        return f"{float(f'{max(result for result, _ in trials):.3g}'):,.0f}{faults(trials)}"
+        best = max(result for result, _ in trials)
+        return best, f"{float(f'{best:.3g}'):,.0f}{faults(trials)}"
 
-    rows = {
-        "Healthy stream: median and p99 latency, ms": lambda of: latency(of["stream"]),
+    def wait(trials):
+        seconds = trials[0][0]
+        return seconds, f"{seconds:.1f}{faults(trials)}"
+
+    cells = {
+        "Healthy stream: p99 latency, ms": lambda of: latency(of["stream"]),
         "Backlog: messages/s": lambda of: rate(of["backlog"]),
         "One busy key: messages/s": lambda of: rate(of["busy key"]),
         "1% poison: messages/s of the other keys": lambda of: rate(of["poison"]),
         "What becomes of the poison": lambda of: poison(of["poison"][-1][1]),
-        "Killed worker: longest wait, s": lambda of: f"{of['kill'][0][0]:.1f}{faults(of['kill'])}",
+        "Killed worker: longest wait, s": lambda of: wait(of["kill"]),
     }
-    lines = [["", *results], ["---"] * (len(results) + 1), *([label, *map(cell, results.values())] for label, cell in rows.items())]
+    return {label: [(system, *cell(of)) for system, of in results.items()] for label, cell in cells.items()}
+
+
+def table(results):
+    lines = [["", *results], ["---"] * (len(results) + 1)]
+    lines += [[label, *(text for _, _, text in cells)] for label, cells in rows(results).items()]
     return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+
+
+def panels(results):
+    """The rows that can be plotted."""
+    return {label: cells for label, cells in rows(results).items() if cells[0][1] is not None}
