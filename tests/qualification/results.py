@@ -21,7 +21,7 @@ INTRODUCTION = """# Qualification
 With `--full`, it takes about a day. Both generate this page from their recorded results.
 
 Only runs on a checkout without changes are recorded, and a run on another commit discards the earlier results.
-Commits that change only these results or Markdown files do not count as another commit.
+Commits that change only these results, Markdown files or their plots do not count as another commit.
 
 A part consists of steps, such as a block of seeds or a fuzz target. It has *passed* if all of them have, and is *incomplete* if
 a step has not run or has skipped something. Failed attempts include those of steps that passed later. Two parts run at a

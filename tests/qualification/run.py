@@ -28,10 +28,10 @@ STEP_TIMEOUT = "4h"
 
 
 def current_commit():
-    """The last commit that changed more than the results and Markdown files, or None if the checkout has changes."""
+    """The last commit that changed more than the results, Markdown files and their plots, or None if the checkout has changes."""
     if output_of("git", "--no-optional-locks", "status", "--porcelain", "--untracked-files=all", *SOURCES):
         return None
-    return output_of("git", "log", "-1", "--format=%H", *SOURCES, ":!*.md")[:8]
+    return output_of("git", "log", "-1", "--format=%H", *SOURCES, ":!*.md", ":!docs/*.svg")[:8]
 
 
 @contextmanager

@@ -76,6 +76,7 @@ class RunTest(unittest.TestCase):
     def test_markdown_commit_keeps_the_results(self):
         self.check("", 0, "demo; passed")
         (self.root / "docs/limits.md").touch()
+        (self.root / "docs/slice.svg").touch()
         self.commit()
         self.check("", 0, f"commit {self.first}:", a="false")
 
