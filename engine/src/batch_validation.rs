@@ -45,6 +45,9 @@ use crate::time::Wall;
 /// The memory that a retry log needs for a parked message in addition to its record, in bytes.
 pub(crate) const PARKED_MESSAGE_BYTES: usize = 184;
 
+/// Largest record of an ordered topic, in bytes. It leaves room for the failure history in the copy of the message.
+pub(crate) const ORDERED_RECORD_BYTES_MAX: usize = COPY_BYTES_MAX - (16 << 10);
+
 /// Maximum number of batches in one publish to one partition.
 pub const BATCHES_PER_PUBLISH_MAX: usize = 1_024;
 
@@ -348,6 +351,8 @@ pub struct PublishRules {
     pub decompressed_bytes_max: usize,
     /// Largest record of a compressed batch, in bytes (`max.decompressed.message.bytes`).
     pub decompressed_record_bytes_max: usize,
+    /// Whether every record must fit into a dead letter, because it pauses its key until it is redriven.
+    pub is_ordered: bool,
     /// Maximum number of batches. A Kafka produce request has one per partition.
     pub batches_max: usize,
     /// Earliest and latest valid timestamp, inclusive, in milliseconds since the Unix epoch.
@@ -368,6 +373,7 @@ impl PublishRules {
         batch_bytes_max: BATCH_BYTES_MAX,
         decompressed_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX,
         decompressed_record_bytes_max: usize::MAX,
+        is_ordered: false,
         batches_max: BATCHES_PER_PUBLISH_MAX,
         timestamps_ms: (i64::MIN, i64::MAX),
         deliver_at_ms_max: u64::MAX,
@@ -389,6 +395,7 @@ impl PublishRules {
             batch_bytes_max: settings.max_message_bytes as usize,
             decompressed_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX,
             decompressed_record_bytes_max: settings.integer(Setting::MaxDecompressedBytes) as usize,
+            is_ordered: settings.contract().is_ordered(),
             batches_max: 1,
             timestamps_ms: match settings.timestamp_type {
                 TimestampType::CreateTime => (
@@ -402,6 +409,20 @@ impl PublishRules {
             requires_keys: settings.is_compacted() || settings.deduplication_window_ms() > 0,
             mirror_source: None,
         }
+    }
+
+    /// Checks the decompressed size of a record in a batch with `codec`.
+    fn check_size(&self, record_bytes: usize, codec: Codec) -> Result<(), RecordError> {
+        let bytes = record_bytes as u32;
+        if record_bytes > self.decompressed_record_bytes_max && codec != Codec::None {
+            let bytes_max = self.decompressed_record_bytes_max as u32;
+            return Err(RecordError::TooLarge { bytes, bytes_max });
+        }
+        if record_bytes > ORDERED_RECORD_BYTES_MAX && self.is_ordered {
+            let bytes_max = ORDERED_RECORD_BYTES_MAX as u32;
+            return Err(RecordError::TooLargeToRedrive { bytes, bytes_max });
+        }
+        Ok(())
     }
 
     fn check_timestamps(&self, min_ms: i64, max_ms: i64) -> Result<(), PublishRejection> {
@@ -739,17 +760,13 @@ impl BatchValidator {
         if !is_rewritten && let Some(error) = scan.header_error {
             return Err(error.into());
         }
-        let limit = self.rules.decompressed_record_bytes_max;
-        if body.len() > limit
-            && batch.header.codec()? != Codec::None
-            && let Some((index, bytes)) = (0..)
-                .zip(corelog_batch::record_lengths(body))
-                .find(|(_, bytes)| *bytes > limit)
-        {
-            let bytes = bytes as u32;
-            let bytes_max = limit as u32;
-            let cause = RecordError::TooLarge { bytes, bytes_max };
-            return Err(BatchError::Record { index, cause }.into());
+        let codec = batch.header.codec()?;
+        // No record is larger than the body, so an ordinary batch needs no pass over its records.
+        if self.rules.check_size(body.len(), codec).is_err() {
+            for (index, bytes) in (0..).zip(corelog_batch::record_lengths(body)) {
+                let checked = self.rules.check_size(bytes, codec);
+                checked.map_err(|cause| BatchError::Record { index, cause })?;
+            }
         }
         if self.rules.requires_keys && scan.null_keys > 0 {
             let records = corelog_batch::record_refs(&batch.header, body);
@@ -792,7 +809,6 @@ impl BatchValidator {
                 // The batch grows by its references, and because it is no longer compressed.
                 (2 * self.rules.batch_bytes_max + (1 << 20)).min(BATCH_BYTES_MAX)
             } else {
-                let codec = batch.header.codec()?;
                 self.removed_codec = self
                     .removed_codec
                     .or((codec != Codec::None).then_some(codec));
@@ -877,6 +893,7 @@ mod tests {
         decompressed_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX,
         batch_bytes_max: 1 << 20,
         decompressed_record_bytes_max: 1_000,
+        is_ordered: false,
         batches_max: 2,
         timestamps_ms: (0, 1_000_000),
         deliver_at_ms_max: 0,
@@ -1023,6 +1040,41 @@ mod tests {
             let result = BatchValidator::new(batch, PublishRules::PERMISSIVE).step(usize::MAX);
             let rejection = result.err().map(|error| error.rejection);
             assert_eq!(rejection, (!is_valid).then_some(Rejection::InvalidDelay));
+        }
+    }
+
+    #[test]
+    fn record_of_an_ordered_topic_must_fit_into_a_dead_letter() {
+        let fitting = ORDERED_RECORD_BYTES_MAX - 100;
+        for (order, codec, sizes, is_valid) in [
+            ("key", Codec::None, &[fitting, 1_000][..], true),
+            ("key", Codec::None, &[1, COPY_BYTES_MAX - 1_000], false),
+            ("partition", Codec::Zstd, &[COPY_BYTES_MAX], false),
+            ("none", Codec::None, &[COPY_BYTES_MAX], true),
+        ] {
+            let mut builder = BatchBuilder::new(BatchOptions {
+                codec,
+                batch_bytes_max: BATCH_BYTES_MAX,
+                ..BatchOptions::default()
+            });
+            for bytes in sizes {
+                let value = alloc::vec![0; *bytes];
+                builder.append(1, None, Some(&value), &[]).unwrap();
+            }
+            let configs = [("corelog.order".into(), Some(order.into()))];
+            let (settings, _) = TopicSettings::default().with_configs(&configs).unwrap();
+            let rules = PublishRules {
+                batch_bytes_max: BATCH_BYTES_MAX,
+                ..PublishRules::for_topic(&settings, Wall(1))
+            };
+            let batch = builder.build().unwrap().freeze();
+            match BatchValidator::new(batch, rules).step(usize::MAX) {
+                Ok(_) => assert!(is_valid, "{order} {sizes:?}"),
+                Err(error) => assert!(
+                    !is_valid && alloc::format!("{error}").contains("ordered topic"),
+                    "{order} {sizes:?}: {error}"
+                ),
+            }
         }
     }
 

@@ -218,6 +218,13 @@ pub enum RecordError {
         /// The limit.
         bytes_max: u32,
     },
+    /// A record for an ordered topic is too large for a dead letter.
+    TooLargeToRedrive {
+        /// Size of the decompressed record.
+        bytes: u32,
+        /// The limit.
+        bytes_max: u32,
+    },
 }
 
 impl BatchError {
@@ -436,6 +443,11 @@ impl fmt::Display for RecordError {
             Self::TooLarge { bytes, bytes_max } => write!(
                 f,
                 "size of {bytes} bytes exceeds max.decompressed.message.bytes ({bytes_max})"
+            ),
+            Self::TooLargeToRedrive { bytes, bytes_max } => write!(
+                f,
+                "uncompressed size of {bytes} bytes exceeds the limit of an ordered topic ({bytes_max}), because its \
+                 dead letter could not be redriven; split the message, or upload it as a large payload"
             ),
         }
     }

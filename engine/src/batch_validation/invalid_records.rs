@@ -4,9 +4,7 @@
 use alloc::vec::Vec;
 
 use corelog_batch::payload::check_for_storage;
-use corelog_batch::{
-    BatchError, BatchHeader, Codec, NO_TIMESTAMP, RecordError, RecordRef, headers,
-};
+use corelog_batch::{BatchError, BatchHeader, NO_TIMESTAMP, RecordError, RecordRef, headers};
 
 use super::{PublishRejection, PublishRules};
 use crate::rejection::Rejection;
@@ -83,12 +81,7 @@ fn check_record(
 ) -> Result<(), PublishRejection> {
     let invalid = |cause| PublishRejection::from(BatchError::Record { index, cause });
     check_for_storage(record).map_err(invalid)?;
-    if bytes > rules.decompressed_record_bytes_max && header.codec()? != Codec::None {
-        return Err(invalid(RecordError::TooLarge {
-            bytes: bytes as u32,
-            bytes_max: rules.decompressed_record_bytes_max as u32,
-        }));
-    }
+    rules.check_size(bytes, header.codec()?).map_err(invalid)?;
     if rules.requires_keys && record.key.is_none() {
         return Err(invalid(RecordError::NullKey));
     }

@@ -185,6 +185,10 @@ pub struct Message {
 
 // Validation accepts a delayed message only if a retry log can park it.
 const _: () = assert!(size_of::<Message>() <= crate::batch_validation::PARKED_MESSAGE_BYTES);
+const _: () = assert!(
+    size_of::<Message>() + FAILURES_MAX * (size_of::<FailedAttempt>() + ERROR_BYTES_MAX)
+        <= crate::limits::COPY_BYTES_MAX - crate::batch_validation::ORDERED_RECORD_BYTES_MAX
+);
 
 impl Message {
     /// A message without history, which shares the memory of the record's batch.
