@@ -3,7 +3,9 @@
 use corelog_batch::KeyHash;
 use corelog_harness::kafka::Connection;
 use corelog_steps::delivery::payloads;
-use corelog_steps::placement::{PUBLISH, TOPIC, disputed_keys, grow_completely, partition};
+use corelog_steps::placement::{
+    PUBLISH, TOPIC, disputed_keys, grow_completely, high_watermarks, partition,
+};
 use corelog_wire::{DescribeGroupsRequest, ErrorCode, MetadataRequest, MetadataRequestTopic};
 use serde_json::{Value, json};
 
@@ -93,6 +95,68 @@ fn partitioner_must_be_named_if_the_stored_keys_fit_none_or_several() {
         assert!(detail.contains("1 fit crc32"), "{problem}");
         let named = json!({ "corelog.order": "key", "corelog.partitioner": "crc32" });
         fixture.call("PATCH", TOPIC, &json!({ "settings": named }));
+    }
+}
+
+/// Deletes all records of `t`.
+fn delete_records(fixture: &Fixture) {
+    let ends = high_watermarks(fixture).into_iter().enumerate();
+    let offsets = ends.map(|(index, end)| json!({ "partition": index, "offset": end }));
+    let body = json!({ "offsets": Vec::from_iter(offsets) });
+    fixture.post("/v1/topics/t/messages:delete", body);
+}
+
+#[test]
+fn partitioner_must_be_named_if_all_records_have_been_deleted() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 6, json!({}));
+    let produce = || publish_with(&fixture, KeyHash::Crc32, disputed_keys(6).take(30));
+    assert_eq!(produce(), 0);
+    delete_records(&fixture);
+    let (_, problem) = set_order(&fixture, "key");
+    let detail = problem["detail"].as_str().unwrap_or_default();
+    assert!(detail.contains("all have been deleted"), "{problem}");
+
+    let named = json!({ "corelog.order": "key", "corelog.partitioner": "crc32" });
+    fixture.call("PATCH", TOPIC, &json!({ "settings": named }));
+    fixture.publish("t", &[(&disputed_keys(6).nth(30).unwrap(), "test")]);
+    assert_eq!(produce(), 0);
+}
+
+#[test]
+fn topic_with_keys_from_before_its_growth_does_not_become_ordered() {
+    for deletes_them in [true, false] {
+        let fixture = Fixture::standalone();
+        let alter = |settings| fixture.request("PATCH", TOPIC, &json!({ "settings": settings }));
+        let keys = Vec::from_iter((0..600).map(|number| format!("k{number}")));
+        let messages = Vec::from_iter(keys.iter().map(|key| (key.as_str(), "x")));
+        fixture.create_topic("t", 2, json!({}));
+        fixture.publish("t", &messages);
+        grow_completely(&fixture, 4);
+        // The newest keys of every partition then fit murmur2.
+        fixture.publish("t", &messages);
+        for settings in [
+            json!({ "corelog.order": "key" }),
+            json!({ "corelog.order": "version" }),
+            json!({ "corelog.order": "key", "corelog.partitioner": "murmur2" }),
+        ] {
+            let (_, problem) = alter(settings);
+            let detail = problem["detail"].as_str().unwrap_or_default();
+            assert!(detail.contains("could overtake them"), "{problem}");
+        }
+
+        // The error names both remedies.
+        if deletes_them {
+            delete_records(&fixture);
+            fixture.publish("t", &messages);
+            assert_eq!(set_order(&fixture, "key").0, 200);
+        } else {
+            let unchecked = json!({ "corelog.order": "key", "corelog.partitioner": "client" });
+            assert_eq!(alter(unchecked).0, 200);
+            assert_eq!(alter(json!({ "corelog.partitioner": "murmur2" })).0, 200);
+        }
+        let placement = &fixture.get(TOPIC)["placement"];
+        assert_eq!(placement["partitioners"], json!(["murmur2"]));
     }
 }
 

@@ -208,10 +208,14 @@ fn unchecked_key_is_found_under_every_partitioner_and_count() {
     };
     fixture.create_topic("orders", 7, json!({}));
     publish_with_each_hash(7);
-    grow(&fixture, "orders", 12);
-    publish_with_each_hash(12);
     // A later contract says nothing about the stored keys.
     alter(json!({ "corelog.order": "key", "corelog.partitioner": "crc32" }));
+    let (found, last) = fixture.search("orders", by_key("ada"));
+    assert_eq!((found.len(), &last["scope"]), (3, &json!("likely_key")));
+
+    alter(json!({ "corelog.order": "none" }));
+    grow(&fixture, "orders", 12);
+    publish_with_each_hash(12);
     let (found, last) = fixture.search("orders", by_key("ada"));
     assert_eq!((found.len(), &last["scope"]), (6, &json!("likely_key")));
     assert!(last["progress"]["partitions"].as_u64() <= Some(6));

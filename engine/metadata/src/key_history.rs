@@ -65,6 +65,11 @@ impl KeyHistory {
         is_complete.then_some(self)
     }
 
+    /// Whether the topic has had more than one partition count.
+    pub(crate) fn has_grown(&self) -> bool {
+        self.counts.len() > 1
+    }
+
     pub(crate) fn partitions_of(&self, key: &[u8]) -> KeyPartitions {
         let mut partitions = BTreeSet::new();
         for hash in self.checked.unwrap_or(KeyHashes::ALL).iter() {

@@ -21,7 +21,7 @@ use corelog_base::partitioner::{KeyHashes, PartitionerConflict};
 use corelog_batch::{KeyHash, SlotTable};
 use minicbor::{Decode, Encode};
 
-use super::{Image, KeyPartitions, MetadataRecord, Partitioner, Topic};
+use super::{Image, KeyHistory, KeyPartitions, MetadataRecord, Partitioner, Topic};
 use crate::slot_map::{KeyRouting, SlotMap};
 
 pub use crate::settings::KeyPlacement;
@@ -67,6 +67,13 @@ impl Topic {
             (Partitioner::Murmur2, _, Some(history)) => history.partitions_of(key),
             _ => KeyPartitions::Any,
         }
+    }
+
+    /// Whether the topic has no contract, and added partitions may have moved its keys without a cutover.
+    pub fn may_have_moved_keys(&self) -> bool {
+        !self.settings.has_key_contract()
+            && self.slot_map.is_none()
+            && self.key_history.as_ref().is_none_or(KeyHistory::has_grown)
     }
 
     /// The record that reduces the candidates to `remaining`, unless the topic changes first (invariant 2).

@@ -96,7 +96,7 @@ pub use restores::{
 };
 pub use settings::ControllerSettings;
 pub use status::ControllerStatus;
-pub use stored_keys::StoredKeys;
+pub use stored_keys::{KeySample, StoredKeys};
 pub use subscriptions::{
     SubscriptionRequest, add_redrive, change_group_config, create_dead_letter_topic,
     find_subscription, remove_group, set_redrive_state, subscribe, unsubscribe,

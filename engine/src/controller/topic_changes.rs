@@ -43,7 +43,7 @@ pub struct TopicChange {
     pub mirrored: Option<MirroredPartitions>,
     /// The brokers of each new partition, leader first. If empty, the controller chooses them.
     pub assignments: Vec<Vec<i32>>,
-    /// The topic's recent keys, if the change starts to check keys or splits the only partition, and names no partitioner.
+    /// Samples of the topic's keys, if the change starts to check keys or splits the only partition, and depends on them.
     pub stored_keys: Option<StoredKeys>,
     /// If set, the change is rejected unless the topic still has this tag.
     pub expected: Option<TopicTag>,
@@ -318,10 +318,10 @@ fn update_placement(
             settings.start_key_checks();
         }
         settings.keep_hashes(topic.settings.enforced_hashes(topic.slot_map.is_some()))?;
-        if let Some(stored_keys) = change.stored_keys
-            && let Some(KeyPlacement::Auto(candidates)) = &mut settings.placement
-        {
-            *candidates = stored_keys.select(*candidates)?;
+        match (change.stored_keys, &mut settings.placement) {
+            (Some(keys), Some(KeyPlacement::Auto(hashes))) => *hashes = keys.select(*hashes)?,
+            (Some(keys), Some(KeyPlacement::Named(hash))) => _ = keys.check_unmoved(*hash)?,
+            _ => {}
         }
     }
     Ok(())

@@ -1,4 +1,5 @@
 //! Samples the newest keys of a topic that is about to check keys or to get a second partition, so that they select its partitioner.
+//! If the topic has grown without a contract, it also samples the oldest keys, which show whether that has left records behind.
 //!
 //! The reads use the broker's authority, because a change of settings needs no Read access. No key reaches the client.
 
@@ -6,7 +7,7 @@ use std::num::NonZeroU32;
 
 use bytes::Bytes;
 use corelog_batch::{DecompressStatus, Decompressor, batches, record_refs};
-use corelog_engine::controller::{StoredKeys, TopicChange};
+use corelog_engine::controller::{KeySample, StoredKeys, TopicChange};
 use corelog_engine::ids::{Offset, PartitionId};
 use corelog_engine::metadata::placement::KeyPlacement;
 use corelog_engine::metadata::{Isolation, Setting, Topic};
@@ -22,7 +23,7 @@ use crate::reservation::Pool;
 use crate::service::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
 use crate::service::{Routing, Service};
 
-/// The sample has the last `RECORDS_MAX` offsets of at most `PARTITIONS_MAX` partitions.
+/// A sample has the first or the last `RECORDS_MAX` offsets of at most `PARTITIONS_MAX` partitions.
 const PARTITIONS_MAX: usize = 16;
 const RECORDS_MAX: u64 = 64;
 
@@ -41,7 +42,11 @@ impl Topics<'_> {
         self,
         change: &TopicChange,
     ) -> Result<Option<StoredKeys>, DetailedRejection> {
-        if !self.starts_detection(change).await? {
+        let may_have_moved_keys = self.service.shard.image(|image| {
+            let topic = image.topic(change.topic);
+            topic.is_some_and(Topic::may_have_moved_keys)
+        });
+        if !self.depends_on_keys(change, may_have_moved_keys).await? {
             return Ok(None);
         }
         let service = self.service.with_routing(Routing::Cluster);
@@ -50,26 +55,37 @@ impl Topics<'_> {
         let describe =
             |id: &PartitionId| service.send_as_broker(*id, Request::DescribePartition(*id));
         let logs = fan_out(IN_FLIGHT_REQUESTS_MAX, &ids, describe).await;
-        let mut starts = Vec::new();
+        let mut retained = Vec::new();
+        let mut has_had_records = false;
         for (id, log) in ids.iter().zip(logs) {
             let Response::Partition(log) = log? else {
                 return Err(Rejection::NotLeader.into());
             };
+            has_had_records |= log.high_watermark > Offset::ZERO;
             if log.high_watermark > log.log_start_offset {
-                let start = Offset(log.high_watermark.get().saturating_sub(RECORDS_MAX));
-                starts.push((*id, start.max(log.log_start_offset)));
+                retained.push((*id, log.log_start_offset..log.high_watermark));
             }
         }
-        let mut keys = StoredKeys::default();
-        for (id, start) in starts.into_iter().take(PARTITIONS_MAX) {
-            let mut add = |key: &[u8]| keys.add(key, id.partition.get(), count);
-            read_keys(&service, id, start, &mut add).await?;
+        let mut keys = StoredKeys {
+            is_emptied: has_had_records && retained.is_empty(),
+            ..StoredKeys::default()
+        };
+        for (id, offsets) in retained.into_iter().take(PARTITIONS_MAX) {
+            let recent = Offset(offsets.end.get().saturating_sub(RECORDS_MAX)).max(offsets.start);
+            read_keys(&service, id, recent, count, &mut keys.newest).await?;
+            if may_have_moved_keys {
+                read_keys(&service, id, offsets.start, count, &mut keys.oldest).await?;
+            }
         }
         Ok(Some(keys))
     }
 
-    /// Whether the change lets the next keys choose the partitioner of the topic.
-    async fn starts_detection(self, change: &TopicChange) -> Result<bool, DetailedRejection> {
+    /// Whether the change lets the next keys choose the partitioner of the topic, or gives a contract to keys that may have moved.
+    async fn depends_on_keys(
+        self,
+        change: &TopicChange,
+        may_have_moved_keys: bool,
+    ) -> Result<bool, DetailedRejection> {
         let names = [Setting::Order.name(), Setting::Partitioner.name()];
         let mut settings = change.settings.iter();
         let is_relevant = settings.any(|(name, _)| names.contains(&name.as_str()));
@@ -93,19 +109,23 @@ impl Topics<'_> {
         };
         let message = |reply| ToSupport::AlterTopic(preview, reply);
         let plan = shard.call_support(message).await?;
+        let needs_sample = match plan.settings.placement {
+            Some(KeyPlacement::Auto(_)) => true,
+            Some(KeyPlacement::Named(_)) => may_have_moved_keys,
+            Some(KeyPlacement::Client) | None => false,
+        };
         // All partitioners agree on a single partition.
-        Ok(plan.partitions > 1
-            && plan.settings.has_key_contract()
-            && matches!(plan.settings.placement, Some(KeyPlacement::Auto(_))))
+        Ok(plan.partitions > 1 && plan.settings.has_key_contract() && needs_sample)
     }
 }
 
-/// Passes `add` the keys of one read from `start`.
+/// Adds the keys of one read from `start` to `sample`. `count` is the number of partitions.
 async fn read_keys(
     service: &Service,
     partition: PartitionId,
     start: Offset,
-    add: &mut impl FnMut(&[u8]),
+    count: NonZeroU32,
+    sample: &mut KeySample,
 ) -> Result<(), Rejection> {
     let reserve = service.shard.pools.reserve(Pool::Responses, READ_BYTES);
     let reserved = timeout(RESERVE_TIMEOUT, reserve).await;
@@ -155,7 +175,9 @@ async fn read_keys(
         };
         let records = record_refs(&header, body).map_while(Result::ok);
         let keys = records.filter_map(|record| record.key);
-        keys.take(RECORDS_MAX as usize).for_each(&mut *add);
+        for key in keys.take(RECORDS_MAX as usize) {
+            sample.add(key, partition.partition.get(), count);
+        }
         consume_bytes(body.len()).await;
     }
     Ok(())
