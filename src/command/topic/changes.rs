@@ -196,7 +196,7 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
         ));
         note_backlogs(&brokers, topic, new_ms, output);
     }
-    if arguments.partitions.is_some() && describe().is_ok_and(is_partitioner_undecided) {
+    if (grows || sets_order) && describe().is_ok_and(is_partitioner_undecided) {
         output.note(&format!(
             "the keys of {topic} fit several partitioners, so the next keys choose one; if different clients publish to it, name that of \
              its Kafka producers with `corelog topic alter {topic} --config corelog.partitioner=murmur2|crc32|fnv1a` (docs/partitions.md)"
@@ -287,9 +287,10 @@ fn has_records(topic: &TopicDescription<'_>) -> bool {
 
 /// Whether the next keys choose among several partitioners.
 fn is_partitioner_undecided(topic: TopicDescription<'_>) -> bool {
-    topic
-        .placement
-        .is_some_and(|placement| placement.partitioners.len() > 1)
+    topic.topic.partitions > 1
+        && topic
+            .placement
+            .is_some_and(|placement| placement.partitioners.len() > 1)
 }
 
 /// Maps setting names to their new values. `None` resets a setting to its default.
