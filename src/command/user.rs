@@ -61,7 +61,7 @@ pub struct ChangeArguments {
     /// Write a client profile for the user. Without --password-stdin, sets a new random password.
     #[arg(long, value_name = "FILE")]
     write_profile: Option<PathBuf>,
-    /// The user has no password, and logs in with a token or a client certificate.
+    /// The user has no password, and logs in with a token or a client certificate. An operator must create such a user.
     #[arg(long, conflicts_with_all = ["password_stdin", "write_profile"])]
     no_password: bool,
     #[command(flatten)]

@@ -64,14 +64,15 @@ function CreateUser({ identity, may, onChange, onClose }) {
   const [form, bind] = useForm({ name: "", tenant: identity.tenant, role: "user", password: "", repeated: "" });
   const roles = managedRoles(may, form.tenant);
   const role = roles.includes(form.role) ? form.role : "user";
+  const isOperator = may("cluster", "alter_tenants");
   const create = () =>
     post("v1/users", { name: form.name, tenant: form.tenant, role, password: passwordOf(form) }).then(onChange);
   return html`
     <${FormDialog} title="Create a user" verb="Create" perform=${create} onClose=${onClose}>
       <${Field} label="Name"><input required autofocus autocomplete="off" ...${bind("name")} /><//>
-      ${may("cluster", "alter_tenants") && html`<${TenantChoice} ...${bind("tenant")} />`}
+      ${isOperator && html`<${TenantChoice} ...${bind("tenant")} />`}
       <${RoleChoice} options=${roles} ...${bind("role")} value=${role} />
-      <${PasswordFields} bind=${bind} placeholder="none: the user needs a token or a certificate" />
+      <${PasswordFields} bind=${bind} placeholder=${isOperator ? "none: the user needs a token or a certificate" : ""} />
     <//>
   `;
 }

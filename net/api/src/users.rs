@@ -34,7 +34,7 @@ pub struct CreateUserRequest<'a> {
     /// The role. The default is user.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<Role>,
-    /// Without a password, the user needs a token or a client certificate.
+    /// The password. Only an operator may omit it, for a user who logs in with a token or a client certificate.
     #[serde(
         default,
         borrow,

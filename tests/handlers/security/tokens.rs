@@ -31,7 +31,13 @@ fn tokens_are_validated_and_sessions_end_unless_they_are_renewed() {
         .cores(1)
         .start();
     let alice = secured.create_user("default", "alice", "admin");
-    let claimed = json!({ "name": "claimed", "role": "user" });
+    // No token can log in as the user of an admin, so it needs a password.
+    let mut claimed = json!({ "name": "claimed", "role": "user" });
+    let refused = secured.request(0, &alice, "POST", "/v1/users", &claimed);
+    let problem = String::from_utf8_lossy(&refused.body);
+    assert_eq!(refused.status, 400, "{problem}");
+    assert!(problem.contains("needs a password"), "{problem}");
+    claimed["password"] = json!("a password of its own");
     let created = secured.request(0, &alice, "POST", "/v1/users", &claimed);
     assert_eq!(created.status, 201);
     let short = secured.anonymous().with_token(&key.token("alice", 60));

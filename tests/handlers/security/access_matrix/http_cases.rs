@@ -165,7 +165,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         ),
         "create_user" => (
             Admin,
-            json!({ "name": "created", "tenant": "shop", "role": "admin" }),
+            json!({ "name": "created", "tenant": "shop", "role": "admin", "password": password("created") }),
         ),
         "change_user" => (Admin, json!({ "password": password("another") })),
         "delete_user" => (Admin, Null),

@@ -82,7 +82,7 @@ impl Users<'_> {
         hash_password(password.into()).await
     }
 
-    /// Creates a user in `tenant`, or in the principal's tenant.
+    /// Creates a user in `tenant`, or in the principal's tenant. Only an operator may omit the credentials.
     pub async fn create(
         self,
         name: &str,
@@ -96,8 +96,15 @@ impl Users<'_> {
         self.authorize_user_change(name, Some(role))?;
         let resource = format!("user {name:.128} tenant={tenant:.128}")
             + &format!(" role={role:?}").to_lowercase();
-        let name = name.to_owned();
         let allows_external_login = self.service.is_operator();
+        if credentials.is_empty() && !allows_external_login {
+            let detail = format!(
+                "user {name:.128} needs a password, because a token or a client certificate can log in only as a user \
+                 that an operator has created; set a password, or ask an operator to create the user"
+            );
+            return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
+        }
+        let name = name.to_owned();
         let committed = self.service.change_registry(false, move |registry| {
             Ok(RegistryChange::CreateUser {
                 name: name.clone(),
