@@ -228,11 +228,12 @@ impl Image {
     ) -> Result<Applied, ApplyError> {
         let found = self.topic(id.topic).zip(self.partition(id));
         let (topic, partition) = found.ok_or(ApplyError::UnknownPartition(id))?;
-        let mut settings = topic.settings.clone();
-        if lowers_durability {
-            settings.durability = topic.lowest_durability();
-        }
-        let required = settings.durability.min_replicas();
+        let durability = if lowers_durability {
+            topic.lowest_durability()
+        } else {
+            topic.settings.durability
+        };
+        let required = durability.min_replicas();
         let may_retire = |log: &LogId| {
             let is_settled =
                 |replica: &Replica| replica.votes == Votes::ALL && replica.replaces.is_none();
@@ -263,9 +264,11 @@ impl Image {
         changed
             .replicas
             .sort_by_key(|replica| rank(replica).unwrap_or(usize::MAX));
-        let lowered = if settings.durability == topic.settings.durability {
+        let lowered = if durability == topic.settings.durability {
             Applied::Nothing
         } else {
+            let mut settings = topic.settings.clone();
+            settings.durability = durability;
             self.change_topic(id.topic, topic.tag(), &settings, &[])?
         };
         if let Some(partition) = self.partition_mut(id) {
