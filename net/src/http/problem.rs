@@ -159,13 +159,11 @@ impl Problem {
         self.with_detail(detail)
     }
 
-    /// Names the group of the request if it has the wrong type, unless the problem has a detail of its own.
+    /// Names the group of the request if it has the wrong type. Other problems are unchanged.
     #[must_use]
     pub fn with_group(self, group: Option<&str>) -> Self {
         match (self.group_kind, group) {
-            (Some(actual), Some(group)) if self.detail == actual.to_string() => {
-                self.with_detail(actual.explain(group))
-            }
+            (Some(actual), Some(group)) => self.with_detail(actual.explain(group)),
             _ => self,
         }
     }
