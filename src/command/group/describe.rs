@@ -8,16 +8,16 @@ use bytesize::ByteSize;
 use clap::Args;
 use corelog_api::groups::{Group, GroupType, PartitionLag, SharePartition, WithheldPartition};
 use corelog_api::share::Stall;
+use corelog_api::users::Role;
 use corelog_api::{Verbatim, operations};
 use corelog_client::admin::{AdminClient, AdminError};
-use corelog_tuning::quantity::pluralize;
 
 use crate::command::tenant::{TenantConnection, in_tenant};
 use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Severity, Table, cell, optional_cell};
-use crate::units::format_duration_ms;
+use crate::units::{counted, format_duration_ms};
 
 /// A broker derives the net rate from two requests that are at least a second apart.
 const RATE_INTERVAL: Duration = Duration::from_millis(1_050);
@@ -107,14 +107,11 @@ fn format_lag(group: &Group<'_>) -> String {
             group.partitions.len()
         );
     };
-    let mut text = pluralize(records, "record", "records") + " behind";
+    let mut text = counted(records, "record") + " behind";
     let lags = group.partitions.iter().filter_map(|entry| entry.lag);
     let lost: u64 = lags.map(|lag| lag.expired_records).sum();
     if lost > 0 {
-        text = format!(
-            "has lost {}, {text}",
-            pluralize(lost, "message", "messages")
-        );
+        text = format!("has lost {}, {text}", counted(lost, "message"));
     }
     if records == 0 {
         return text;
@@ -197,7 +194,7 @@ fn share_wait_note(entry: &PartitionLag<'_>) -> Option<String> {
     let held = Some(share.held_keys).filter(|count| *count > 0)?;
     Some(format!(
         "\n\n{topic}/{partition} holds {} with unfinished messages in an earlier partition. See `corelog group paused`.",
-        pluralize(held, "key", "keys")
+        counted(held, "key")
     ))
 }
 
@@ -222,7 +219,7 @@ fn loss_note(group: &str, entry: &PartitionLag<'_>) -> Option<String> {
         "\n\n{}/{} has lost {}, which the topic removed before the group had finished.{remedy}",
         entry.topic,
         entry.partition,
-        pluralize(lost, "message", "messages")
+        counted(lost, "message")
     ))
 }
 

@@ -170,7 +170,7 @@ fn resume_both_keys(fixture: &Fixture) {
         fixture,
         "group describe g",
         0,
-        "share group g: Empty, no records behind",
+        "share group g: Empty, 0 records behind",
     );
     run(fixture, "corelog group reset g -t t --to earliest");
     assert_eq!(consume("-g g -n 5").lines().count(), 5);
