@@ -23,6 +23,7 @@ FIRST_SEED = 100_000_000
 SEEDS_PER_STEP = 500
 CLIENT_GROUPS = ["kafka", "kafka_tools", "languages", "native_client", "openapi", "real_clients"]
 FAULT_GROUPS = ["fault_matrix", "crashes", "faults", "power_cut", "zone_faults"]
+UPGRADE_TESTS = "zones::upgrade::|directories::directories_of_releases"
 # The long variants of these groups take half an hour.
 COSTLY_GROUPS = ["request_costs", "size_limits"]
 # The searches of the model checker that take more than a minute.
@@ -114,7 +115,7 @@ def system_steps(programs, options, is_selected):
         source = source_of(group)
         if not is_selected(group) or "test]" not in source:
             continue
-        pattern = f"^(?!zones::upgrade::){group}::"
+        pattern = f"^(?!{UPGRADE_TESTS}){group}::"
         if group == "real_clients":
             # One of these tests starts many clients at once, and several such tests starve the JVMs of a small machine.
             add(group, pattern, "RUST_TEST_THREADS=2")
@@ -224,8 +225,8 @@ def faults(programs, options):
 
 
 def upgrade(programs, options):
-    """A rolling upgrade of three brokers under load, and their rollback."""
-    return [system_step(programs, options, "upgrade", "system", "TEST_FILTER=^zones::upgrade::")]
+    """A rolling upgrade of three brokers under load, and their rollback. Also the data directories that releases have written."""
+    return [system_step(programs, options, "upgrade", "system", f"TEST_FILTER=^({UPGRADE_TESTS})")]
 
 
 def system(programs, options):

@@ -1,11 +1,13 @@
-//! A broker reopens a data directory that uses every stored format, and refuses one of another version.
+//! A broker reopens a data directory that uses every stored format, also one that a release has written, and refuses one
+//! of an unsupported version.
 //!
 //! The directory has batches in every codec, closed segments, a clean-shutdown checkpoint followed by more writes and
-//! a SIGKILL, a deleted topic, producer state, group offsets, a tenant, a share group, a tiered topic, a large payload,
-//! transactions, a compacted topic, a journal and cluster settings.
+//! a SIGKILL, a deleted topic, producer state, group offsets, a tenant with users, an ACL and a quota, a share group with a
+//! paused key and a pending retry, a tiered topic, a large payload, transactions, a compacted topic, a journal and cluster
+//! settings. It contains its object store. Nothing that the tests check may expire, because the archives are kept for years.
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -13,23 +15,58 @@ use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef};
 use corelog_harness::access::Access;
 use corelog_harness::broker::{Broker, Options, binary};
-use corelog_harness::scratch::Scratch;
+use corelog_harness::scratch::{Scratch, repository};
 use corelog_harness::{http, kafka, message_api, wait};
 use corelog_steps::kafka::transactions::Producer;
 use corelog_wire::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, ErrorCode};
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+/// The directory with an archive for each release.
+const ARCHIVES: &str = "tests/data/directories";
+
 /// The writes that a broker acknowledged.
-#[derive(Default)]
+#[derive(Default, Serialize, Deserialize)]
 struct Manifest {
     /// Batches as they were published, by topic, partition and offset.
+    #[serde(with = "pairs")]
     batches: BTreeMap<(String, i32, i64), Bytes>,
     /// Offsets by group, topic and partition.
+    #[serde(with = "pairs")]
     offsets: BTreeMap<(String, String, i32), i64>,
     /// The next sequence number, by producer id, producer epoch, topic and partition.
+    #[serde(with = "pairs")]
     producers: BTreeMap<(i64, i16, String, i32), i32>,
     /// The writes of the tenant `shop`.
     tenant: Option<Box<Manifest>>,
+}
+
+/// Stores a map as a list of pairs, because a key in JSON cannot be a tuple.
+mod pairs {
+    use std::collections::BTreeMap;
+
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub fn serialize<S: Serializer>(
+        map: &BTreeMap<impl Serialize, impl Serialize>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        serializer.collect_seq(map)
+    }
+
+    pub fn deserialize<
+        'de,
+        D: Deserializer<'de>,
+        K: Deserialize<'de> + Ord,
+        V: Deserialize<'de>,
+    >(
+        deserializer: D,
+    ) -> Result<BTreeMap<K, V>, D::Error> {
+        Vec::<(K, V)>::deserialize(deserializer).map(BTreeMap::from_iter)
+    }
 }
 
 impl Manifest {
@@ -224,8 +261,8 @@ fn assert_config(broker: &Broker) {
     assert_eq!(metric("corelog_cluster_upgrade_pending"), 0);
 }
 
-/// Leases the next message of the topic `jobs`, which must have this payload, and settles it.
-fn process_job(http: &mut http::Connection, payload: &str, verb: &str, mut body: Value) {
+/// Leases the next message of the topic `jobs`, which must have this payload, and settles and returns it.
+fn process_job(http: &mut http::Connection, payload: &str, verb: &str, mut body: Value) -> Value {
     let fetch =
         json!({ "topic": "jobs", "lease_ms": 600_000, "max_messages": 1, "max_wait_ms": 500 });
     let message = wait::for_value(payload, || {
@@ -238,6 +275,7 @@ fn process_job(http: &mut http::Connection, payload: &str, verb: &str, mut body:
     body["receipts"] = json!([message["receipt"]]);
     http.post(&format!("/v1/groups/workers/messages:{verb}"), &body)
         .unwrap();
+    message
 }
 
 /// The payloads of the topic `archive`. Only the first is above the inline limit.
@@ -381,6 +419,7 @@ fn populate_share_group(broker: &Broker) {
             ("a", "poison"),
             ("a", "waiting"),
             ("b", "done"),
+            ("b", "retried"),
             ("b", "next"),
         ],
     )
@@ -392,6 +431,7 @@ fn populate_share_group(broker: &Broker) {
         json!({ "error_class": "permanent", "error": "invalid" }),
     );
     process_job(&mut http, "done", "ack", json!({}));
+    process_job(&mut http, "retried", "nack", json!({ "error": "busy" }));
     let mut kafka = broker.kafka().unwrap();
     wait::until("the dead letter is stored", || {
         kafka.fetch("failed-jobs", 0, 0).unwrap().high_watermark == 1
@@ -409,9 +449,11 @@ fn assert_skip_checks_offset(broker: &Broker) {
     wait::for_state(skip, |problem| problem.contains("nothing was skipped"));
 }
 
-/// Asserts that the key is still paused, and resumes in order after a redrive.
+/// Asserts that the retry is delivered, and that the other key is still paused and resumes in order after a redrive.
 fn assert_share_group(broker: &Broker) {
     let mut http = broker.http().unwrap();
+    let retried = process_job(&mut http, "retried", "ack", json!({}));
+    assert_eq!(retried["attempt"], 2, "{retried}");
     process_job(&mut http, "next", "ack", json!({}));
     http.post("/v1/groups/workers/redrives", &json!({ "topic": "jobs" }))
         .unwrap();
@@ -629,6 +671,41 @@ fn current_format_opens_and_accepts_writes() {
     let data = scratch.path().join("data");
     let manifest = populate_directory(&data);
     assert_opens(&data, &manifest);
+}
+
+/// Writes an archive with a new data directory and its manifest.
+fn write_archive(path: &Path) {
+    let scratch = Scratch::new("archived-directory").unwrap();
+    let manifest = populate_directory(&scratch.path().join("data"));
+    let json = serde_json::to_vec(&manifest).unwrap();
+    fs::write(scratch.path().join("manifest.json"), json).unwrap();
+    let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::best()));
+    // This omits the owners and the times of the files.
+    archive.mode(tar::HeaderMode::Deterministic);
+    archive.sparse(false);
+    archive.append_dir_all(".", scratch.path()).unwrap();
+    fs::write(path, archive.into_inner().unwrap().finish().unwrap()).unwrap();
+}
+
+/// `CORELOG_UPDATE=1` adds the archive of this version if it is missing. That of a published release must never change.
+#[test]
+fn directories_of_releases_open_and_accept_writes() {
+    let archives = repository().join(ARCHIVES);
+    let current = archives.join(concat!(env!("CARGO_PKG_VERSION"), ".tar.gz"));
+    if !current.exists() && std::env::var("CORELOG_UPDATE").is_ok_and(|value| value == "1") {
+        fs::create_dir_all(&archives).unwrap();
+        write_archive(&current);
+    }
+    for entry in fs::read_dir(archives).unwrap() {
+        let path = entry.unwrap().path();
+        println!("opening {}", path.display());
+        let scratch = Scratch::new("released-directory").unwrap();
+        let mut archive = tar::Archive::new(GzDecoder::new(File::open(path).unwrap()));
+        archive.unpack(scratch.path()).unwrap();
+        let json = fs::read(scratch.path().join("manifest.json")).unwrap();
+        let manifest = serde_json::from_slice(&json).unwrap();
+        assert_opens(&scratch.path().join("data"), &manifest);
+    }
 }
 
 /// Every path below `directory`, with its contents if it is a file.
