@@ -6,18 +6,25 @@ import java.sql.SQLException;
 import java.time.Duration;
 import java.util.List;
 import java.util.Map;
+import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.consumer.AcknowledgeType;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.KafkaShareConsumer;
 import org.apache.kafka.common.serialization.StringDeserializer;
 
 public class Worker {
-    static AcknowledgeType book(Connection database, ConsumerRecord<String, String> record) {
-        var header = record.headers().lastHeader("corelog.message-id");
-        if (header == null || header.value() == null) {
-            return AcknowledgeType.REJECT;
+    static String readTopicId(Object brokers) throws Exception {
+        try (var admin = Admin.create(Map.of("bootstrap.servers", brokers))) {
+            var uuid = admin.describeTopics(List.of("payments")).allTopicNames().get().get("payments").topicId();
+            return "%016x%016x".formatted(uuid.getMostSignificantBits(), uuid.getLeastSignificantBits());
         }
-        var id = new String(header.value(), UTF_8);
+    }
+
+    static AcknowledgeType book(Connection database, ConsumerRecord<String, String> record, String topicId) {
+        var header = record.headers().lastHeader("corelog.message-id");
+        var id = header != null && header.value() != null
+            ? new String(header.value(), UTF_8)
+            : topicId + "-" + record.partition() + "-" + record.offset();
         try (var insert = database.prepareStatement("INSERT OR IGNORE INTO ledger VALUES (?, ?, ?)")) {
             if (id.equals("payment-1") && record.deliveryCount().orElseThrow() == 1) {
                 throw new SQLException("simulated outage");
@@ -35,7 +42,7 @@ public class Worker {
         }
     }
 
-    public static void main(String[] arguments) throws SQLException {
+    public static void main(String[] arguments) throws Exception {
         Map<String, Object> settings = Map.of(
             "bootstrap.servers", System.getenv().getOrDefault("CORELOG_BOOTSTRAP", "127.0.0.1:9092"),
             "group.id", "ledger",
@@ -44,6 +51,7 @@ public class Worker {
             "max.poll.records", 1,
             // Without this, records of other brokers wait in the client while it is busy.
             "share.acquire.mode", "record_limit");
+        var topicId = readTopicId(settings.get("bootstrap.servers"));
         var text = new StringDeserializer();
         try (var database = DriverManager.getConnection("jdbc:sqlite:ledger.db");
              var consumer = new KafkaShareConsumer<>(settings, text, text)) {
@@ -52,7 +60,7 @@ public class Worker {
             consumer.subscribe(List.of("payments"));
             while (true) {
                 for (var record : consumer.poll(Duration.ofSeconds(1))) {
-                    consumer.acknowledge(record, book(database, record));
+                    consumer.acknowledge(record, book(database, record, topicId));
                 }
                 consumer.commitSync();
             }

@@ -2,14 +2,18 @@
 //! from the OpenAPI document.
 
 use std::fs::{self, File};
+use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
+use std::time::UNIX_EPOCH;
 
+use corelog_batch::{BatchBuilder, BatchOptions, partition_for_key};
 use corelog_harness::broker::{Broker, Options, binary};
 use corelog_harness::clients::PROGRAMS_VARIABLE;
 use corelog_harness::http::Connection;
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
+use corelog_wire::ErrorCode;
 use serde_json::json;
 
 use crate::readme;
@@ -70,6 +74,25 @@ impl Drop for Service {
     }
 }
 
+/// Publishes a payment without headers, as most Kafka producers do, and returns the id that the broker derives for it.
+fn publish_without_id(broker: &Broker) -> String {
+    let now_ms = UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    builder
+        .append(now_ms, Some(b"erin"), Some(b"7"), &[])
+        .unwrap();
+    let batch = builder.build().unwrap().freeze();
+    let partition = partition_for_key(b"erin", NonZeroU32::new(4).unwrap());
+    let mut kafka = broker.kafka().unwrap();
+    let produced = kafka.produce("payments", partition as i32, batch).unwrap();
+    assert_eq!(produced.error_code, ErrorCode::NONE);
+    let offset = produced.base_offset;
+    let path = format!("/v1/topics/payments/partitions/{partition}/messages/{offset}");
+    let response = broker.http().unwrap().request("GET", &path, b"").unwrap();
+    let stored = response.json().unwrap();
+    stored["message_id"].as_str().unwrap().to_owned()
+}
+
 fn follow_page(language: &str) {
     let broker = Broker::start(Options::default()).unwrap();
     let scratch = Scratch::new("corelog-language").unwrap();
@@ -108,6 +131,9 @@ fn follow_page(language: &str) {
         "payment-1: booked",
         "payment-2: booked",
     ]);
+    // A retry would carry this id in a header, so the first delivery must be booked under it too.
+    let derived_id = publish_without_id(&broker);
+    worker.expect_in_order(&[&format!("{derived_id}: booked")]);
     shell("corelog publish payments -K : carol:ten");
     let overflow =
         json!({ "message_id": "overflow", "message_key": "dave", "payload": "9".repeat(20) });

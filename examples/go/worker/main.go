@@ -11,19 +11,30 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	_ "modernc.org/sqlite"
 )
 
-func book(db *sql.DB, record *kgo.Record) kgo.AckStatus {
-	var id string
+func readTopicID(client *kgo.Client) ([16]byte, error) {
+	request := kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: kmsg.StringPtr("payments")}}}
+	response, err := request.RequestWith(context.Background(), client)
+	if err != nil {
+		return [16]byte{}, err
+	}
+	return response.Topics[0].TopicID, kerr.ErrorForCode(response.Topics[0].ErrorCode)
+}
+
+func book(db *sql.DB, record *kgo.Record, topicID [16]byte) kgo.AckStatus {
+	id := fmt.Sprintf("%x-%d-%d", topicID, record.Partition, record.Offset)
 	for _, header := range record.Headers {
-		if header.Key == "corelog.message-id" {
+		if header.Key == "corelog.message-id" && len(header.Value) > 0 {
 			id = string(header.Value)
 		}
 	}
 	amount, err := strconv.Atoi(string(record.Value))
-	if id == "" || err != nil {
+	if err != nil {
 		return kgo.AckReject
 	}
 	if id == "payment-1" && record.DeliveryCount() == 1 {
@@ -67,6 +78,10 @@ func main() {
 		log.Fatal(err)
 	}
 	defer client.Close()
+	topicID, err := readTopicID(client)
+	if err != nil {
+		log.Fatal(err)
+	}
 
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
 	defer stop()
@@ -76,7 +91,7 @@ func main() {
 			log.Print(err)
 		}
 		for _, record := range fetches.Records() {
-			record.Ack(book(db, record))
+			record.Ack(book(db, record, topicID))
 		}
 		if err := client.FlushAcks(ctx); err != nil {
 			log.Print(err)
