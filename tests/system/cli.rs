@@ -479,6 +479,18 @@ fn remedy_of_migrate_verify_changes_only_the_target() {
         assert_eq!(group["partitions"][0]["committed_offset"], offset);
     }
     source.run(&verify, "");
+
+    // Waiting does not help for an empty partition.
+    source.run("topic create refunds -p 1", "");
+    target.run("topic create refunds -p 1", "");
+    source.run("group reset billing --topic refunds --to 0", "");
+    let refused = source.try_run(&format!("{verify} --json"), "");
+    let findings = String::from_utf8(refused.stdout).unwrap();
+    assert!(!findings.contains("wait for MirrorMaker"), "{findings}");
+    assert!(
+        findings.contains("--topic=refunds --partition 0 --to 0"),
+        "{findings}"
+    );
 }
 
 #[test]

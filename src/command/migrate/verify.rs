@@ -252,12 +252,16 @@ fn report_position(
 ) {
     let subject = format!("group {}", group.name);
     let partition = format!("{topic}/{}", range.partition);
-    // MirrorMaker never translates an offset that precedes its first offset sync, so waiting alone may not help.
     let mut remedy = String::from("let it reach the end in the source and wait for MirrorMaker");
     if let Some(commands) = commands {
         let offset = position.first_needed.unwrap_or(range.latest);
         let reset = commands.reset_to((group.name, group.kind), (topic, range.partition), offset);
-        remedy += &format!(", or move it to the same record in the target with `{reset}`");
+        // MirrorMaker never translates an offset that precedes its first offset sync, so waiting alone may not help.
+        if range.earliest == range.latest {
+            remedy = format!("MirrorMaker copies none for an empty partition, so run `{reset}`");
+        } else {
+            remedy += &format!(", or move it to the same record in the target with `{reset}`");
+        }
     }
     if !group.has_valid_offset {
         let detail = format!("has no valid offset for {partition} in the target; {remedy}");
