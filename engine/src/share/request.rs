@@ -437,6 +437,9 @@ pub struct ShareStatus {
     /// Whether the messages from `read_offset` are probably ready too, because most of those before it are.
     #[n(21)]
     pub is_unread_ready: bool,
+    /// When the partition last lost messages without stopping at a gap, in milliseconds since the Unix epoch.
+    #[n(22)]
+    pub passed_loss_at_ms: Option<u64>,
 }
 
 /// Sums of the fields of the same names in [`RedriveProgress`].

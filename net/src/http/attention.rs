@@ -25,6 +25,9 @@ const RETENTION_PERCENT_MAX: u64 = 75;
 /// The part of a quota from which it is reported, as in the alert `CorelogTenantAtQuota`. A throttled rate varies around its limit.
 const QUOTA_PERCENT_MIN: u64 = 90;
 
+/// For how many hours a loss is reported if a share group has continued past it. No command resolves such a loss.
+const PASSED_LOSS_HOURS: u64 = 24;
+
 /// The state of a group on one topic.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct GroupFigures<'a> {
@@ -50,6 +53,10 @@ pub struct GroupFigures<'a> {
     pub retention_percent: u64,
     /// The records that the topic removed too early, in the partitions where the group has not continued since.
     pub lost_records: u64,
+    /// The same in all partitions.
+    pub total_lost_records: u64,
+    /// The time since a share group last lost messages without stopping at a gap.
+    pub passed_loss_age_ms: Option<u64>,
     /// The keys and partitions that wait for a skip, because their next messages are lost.
     pub gaps: u64,
     /// The other keys and partitions that wait for a redrive or a skip.
@@ -96,6 +103,17 @@ impl GroupFigures<'_> {
         }
         let remedy = "repair what depends on them, and continue with `corelog group reset --to earliest` and the --partition that has lost them; raise the retention with `corelog topic alter`, or delete an abandoned group";
         (self.lost_records > 0).then_some((lost, remedy))
+    }
+
+    /// Describes a recent loss that has not stopped the group.
+    fn passed_loss(&self) -> Option<String> {
+        let is_recent = self.passed_loss_age_ms? < PASSED_LOSS_HOURS * 3_600_000;
+        is_recent.then(|| {
+            format!(
+                "has continued past messages that the topic removed within the last {PASSED_LOSS_HOURS} hours, and has lost {} since it subscribed",
+                counted(self.total_lost_records, "message")
+            )
+        })
     }
 
     /// The command for the details of a finding that the caller may run.
@@ -197,6 +215,9 @@ impl Findings {
         };
         if let Some((problem, remedy)) = figures.loss() {
             add(AttentionKind::Loss, Critical, problem, remedy);
+        } else if let Some(problem) = figures.passed_loss() {
+            let remedy = "unless they were deleted on purpose, publish them again from their origin, and raise the retention with `corelog topic alter`";
+            add(AttentionKind::Loss, Warning, problem, remedy);
         }
         if figures.retention_percent > RETENTION_PERCENT_MAX {
             let problem = format!(

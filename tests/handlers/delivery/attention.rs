@@ -132,6 +132,25 @@ fn old_lag_is_listed_and_then_its_expiry_and_its_loss() {
     wait_for_findings(&fixture, json!([]));
 }
 
+#[test]
+fn loss_that_a_share_group_has_passed_is_listed_for_a_day() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.order": "none" }));
+    fixture.publish("t", &[("a", "done")]);
+    fixture.ack("g", &fixture.lease("g", "t", 1));
+    fixture.publish("t", &[("a", "lost"), ("b", "lost")]);
+    let offsets = json!({ "offsets": [{ "partition": 0, "offset": 3 }] });
+    fixture.post("/v1/topics/t/messages:delete", offsets);
+    fixture.publish("t", &[("a", "new")]);
+    fixture.ack("g", &fixture.lease("g", "t", 1));
+    wait_for_findings(&fixture, json!([["loss", "g"]]));
+    let loss = &fixture.get("/v1/attention")["findings"][0];
+    assert!(loss.to_string().contains("has lost 2 messages"), "{loss}");
+
+    fixture.cluster.clock.jump(Duration::from_secs(25 * 3_600));
+    wait_for_findings(&fixture, json!([]));
+}
+
 /// Gives the tenant `shop` a paused key in the group `workers`, an old lag in `readers`, and a quota that it has reached.
 fn start_with_trouble() -> Secured {
     let secured = Setup::zones().start();

@@ -52,7 +52,7 @@ pub(super) fn status(state: &State) -> ShareStatus {
         .into_iter()
         .flatten()
         .min();
-    let gaps = parked.count(Reason::Lost) + u64::from(progress.gap.is_some());
+    let gaps = state.gaps();
     let stored = if holds(Rule::LagIncludesParked) {
         parked.len() as u64 - parked.count(Reason::Lost) + lanes.messages()
     } else {
@@ -79,6 +79,7 @@ pub(super) fn status(state: &State) -> ShareStatus {
         held_keys: state.held_keys.len() as u64,
         dead_letters_pending: state.dead_letters.len() as u64,
         totals: progress.totals.clone(),
+        passed_loss_at_ms: progress.passed_loss_at_ms,
         ..ShareStatus::default()
     }
 }

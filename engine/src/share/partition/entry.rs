@@ -184,6 +184,9 @@ pub(super) struct Progress {
     /// Whether some rows may still have the keys of the previous order.
     #[n(13)]
     pub is_rekeying: bool,
+    /// See [`crate::share::ShareStatus::passed_loss_at_ms`].
+    #[n(14)]
+    pub passed_loss_at_ms: Option<u64>,
 }
 
 /// Lost messages of an ordered partition, whose keys are unknown.

@@ -80,6 +80,8 @@ pub(super) struct State {
     /// The same for the snapshot in progress.
     snapshot_floor: Option<u64>,
     logged_progress: Progress,
+    /// Whether a message has expired since the last [`Self::flush`].
+    has_new_loss: bool,
     settlements_max: usize,
 }
 
@@ -303,6 +305,9 @@ impl State {
 
     /// Emits the append for all transitions so far.
     pub fn flush(&mut self, cx: &mut ShareContext) {
+        if core::mem::take(&mut self.has_new_loss) && self.gaps() == 0 {
+            self.progress.passed_loss_at_ms = Some(cx.now.wall.0);
+        }
         if self.journal.batch_bytes() > 0 || self.progress != self.logged_progress {
             let batch_bytes = (self.journal.batch_bytes() + PROGRESS_BYTES) as u64;
             self.progress.log_bytes = self.progress.log_bytes.saturating_add(batch_bytes);
@@ -313,6 +318,11 @@ impl State {
         }
     }
 
+    /// The number of gaps at which a key or the partition waits.
+    pub fn gaps(&self) -> u64 {
+        self.parked.count(Reason::Lost) + u64::from(self.progress.gap.is_some())
+    }
+
     /// Counts messages as expired, and remembers them for traces.
     pub fn expire(&mut self, offsets: Range<u64>) {
         self.count_expired(offsets.end - offsets.start);
@@ -320,6 +330,7 @@ impl State {
     }
 
     pub fn count_expired(&mut self, count: u64) {
+        self.has_new_loss |= count > 0;
         let totals = &mut self.progress.totals;
         if holds(Rule::ExpiryCounted) {
             totals.expired = totals.expired.saturating_add(count);

@@ -12,7 +12,7 @@ use corelog_net::http::attention::{Findings, GroupFigures};
 use corelog_net::http::cluster_health::ClusterHealth;
 use corelog_net::http::{HttpResponse, Problem};
 use corelog_runtime::tenants::consume_budget;
-use corelog_runtime::timeout;
+use corelog_runtime::{clock, timeout};
 
 use super::group_lags::{GROUPS_MAX, GroupMetrics, Logs, lags_of};
 use crate::http::context::{RequestContext, entry_work, offload_if_large};
@@ -114,11 +114,15 @@ fn figures_of<'a>(service: &Service, series: &'a GroupMetrics) -> GroupFigures<'
         net_rate: series.net_rate,
         retention_percent: series.retention_percent,
         lost_records: series.unresolved_records,
+        total_lost_records: series.expired_records,
         ..GroupFigures::default()
     };
     match &series.share {
         Some(share) => GroupFigures {
             scheduled_records: share.scheduled,
+            passed_loss_age_ms: share
+                .passed_loss_at_ms
+                .map(|at_ms| clock::now().wall.0.saturating_sub(at_ms)),
             gaps: share.gaps,
             paused_keys: share.paused_keys.saturating_sub(share.gaps),
             stalls: &share.stalls,

@@ -50,6 +50,8 @@ pub(super) struct ShareMetrics {
     /// The dead letters that have not been redriven, including those that have since been deleted.
     pub unredriven: u64,
     pub skipped: u64,
+    /// When a partition last lost messages without stopping at a gap, in milliseconds since the Unix epoch.
+    pub passed_loss_at_ms: Option<u64>,
     pub stalls: Vec<Stall>,
 }
 
@@ -76,6 +78,10 @@ impl ShareMetrics {
                     .saturating_sub(status.totals.redriven)
             }),
             skipped: sum(|status| status.totals.skipped),
+            passed_loss_at_ms: statuses
+                .iter()
+                .filter_map(|status| status.passed_loss_at_ms)
+                .max(),
             stalls: Stall::ALL
                 .into_iter()
                 .filter(|stall| statuses.iter().any(|status| status.stall == Some(*stall)))
