@@ -342,6 +342,8 @@ impl Replica {
 
     /// Returns the replica's epoch, offsets and size.
     pub fn describe(&self) -> PartitionDescription {
+        let transactions = self.producers().transactions();
+        let markers = transactions.deleted_markers(self.store.log_start());
         PartitionDescription {
             leader_epoch: self.store.epoch,
             log_start_offset: self.store.log_start(),
@@ -351,6 +353,7 @@ impl Replica {
             remote: self.store.describe_remote(),
             compaction: self.describe_compaction(),
             last_stable_offset: self.store.unstable_from(),
+            deleted_markers: markers.end.get() - markers.start.get(),
         }
     }
 

@@ -401,6 +401,9 @@ pub struct PartitionDescription {
     /// The progress of compaction, if the partition is or was compacted.
     #[n(7)]
     pub compaction: Option<crate::partition::compaction::CompactionDescription>,
+    /// The number of offsets directly below the log start that are known to have had transaction markers.
+    #[n(8)]
+    pub deleted_markers: u64,
 }
 
 impl PartitionDescription {

@@ -692,9 +692,11 @@ impl Store {
     /// Drops the state of transactions that neither a truncation nor a read can need.
     pub(super) fn prune_transactions(&mut self) {
         let start = self.log.start();
+        let start_of_both_tiers = self.log_start();
         let high_watermark = self.high_watermark();
         let transactions = self.producers.transactions_mut();
         transactions.settle(high_watermark);
+        transactions.remember_deleted_markers(start_of_both_tiers);
         transactions.forget_aborted_below(start);
     }
 

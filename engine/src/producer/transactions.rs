@@ -79,6 +79,9 @@ pub struct TransactionTable {
     /// No aborted range ends below this offset.
     #[cbor(skip)]
     pruned_to: Offset,
+    /// The markers at the end of the deleted offsets. They stay known when their producers write the next ones.
+    #[cbor(skip)]
+    deleted_markers: Range<Offset>,
 }
 
 impl TransactionTable {
@@ -214,6 +217,9 @@ impl TransactionTable {
         self.open.retain(|_, open| open.first < end);
         // Only `unsafe-recover` truncates committed markers. Their outcome stands.
         self.markers.retain(|_, marker| marker.offset < end);
+        if end < self.deleted_markers.end {
+            self.deleted_markers = Range::default();
+        }
         let cut = Vec::from_iter(
             self.aborted
                 .extract_if(.., |(_, range_end), _| *range_end > end),
@@ -294,6 +300,24 @@ impl TransactionTable {
             self.pruned_to = offset;
             self.aborted.retain(|(_, end), _| *end >= offset);
         }
+    }
+
+    /// The offsets directly below the log start that are known to have had markers. Earlier ones may have had markers too.
+    pub(crate) fn deleted_markers(&self, log_start: Offset) -> Range<Offset> {
+        if self.deleted_markers.end == log_start {
+            return self.deleted_markers.clone();
+        }
+        let last = BTreeSet::from_iter(self.markers.values().map(|marker| marker.offset));
+        let descending = (0..log_start.get()).rev().map(Offset);
+        let first = descending
+            .take_while(|offset| last.contains(offset) || self.deleted_markers.contains(offset))
+            .last();
+        first.unwrap_or(log_start)..log_start
+    }
+
+    /// Keeps the result of [`Self::deleted_markers`], because the table has only the last marker of each producer.
+    pub(crate) fn remember_deleted_markers(&mut self, log_start: Offset) {
+        self.deleted_markers = self.deleted_markers(log_start);
     }
 
     /// Drops the markers below `offset`, except those of producers that are tracked or have an open transaction.
@@ -392,6 +416,27 @@ mod tests {
         });
         builder.append(0, None, None, &[]).unwrap();
         builder.build().unwrap().freeze()
+    }
+
+    #[test]
+    fn deleted_markers_end_at_a_record_and_outlive_the_next_transaction() {
+        let mut table = TransactionTable::default();
+        let append = |table: &mut TransactionTable, step: Step, offset: usize| {
+            let bytes = batch(step, offset);
+            let header = BatchHeader::parse(&bytes).unwrap();
+            table.record(&header, &bytes, Offset(offset as u64));
+        };
+        let log = [(1, None), (2, None), (1, Some(true)), (2, Some(true))];
+        for (offset, step) in log.into_iter().enumerate() {
+            append(&mut table, step, offset);
+        }
+        assert!(table.deleted_markers(Offset(2)).is_empty());
+        table.remember_deleted_markers(Offset(3));
+        append(&mut table, (1, None), 4);
+        append(&mut table, (1, Some(true)), 5);
+        assert_eq!(table.deleted_markers(Offset(4)), Offset(2)..Offset(4));
+        assert!(table.deleted_markers(Offset(5)).is_empty());
+        assert_eq!(table.deleted_markers(Offset(6)), Offset(5)..Offset(6));
     }
 
     #[test]

@@ -234,6 +234,8 @@ pub struct PartitionLag {
 pub struct LogStats {
     /// The log start offset.
     pub log_start_offset: Offset,
+    /// The number of offsets directly below it that are known to have had transaction markers.
+    pub deleted_markers: u64,
     /// The high watermark.
     pub high_watermark: Offset,
     /// Size of the retained log, in bytes.
@@ -334,7 +336,9 @@ impl PartitionLag {
             return share.totals.expired;
         }
         self.committed.map_or(0, |committed| {
-            stats.log_start_offset.get().saturating_sub(committed.get())
+            let deleted = stats.log_start_offset.get().saturating_sub(committed.get());
+            // A consumer that commits the offset after its last message stays before the marker that follows it.
+            deleted.saturating_sub(stats.deleted_markers)
         })
     }
 }

@@ -272,6 +272,7 @@ mod tests {
             remote: None,
             compaction: None,
             last_stable_offset: None,
+            deleted_markers: 0,
         }
     }
 

@@ -323,6 +323,7 @@ mod tests {
             remote: None,
             compaction: None,
             last_stable_offset: None,
+            deleted_markers: 0,
         };
         let states = [
             (PartitionIndex(0), Ok(description)),

@@ -97,6 +97,30 @@ fn group_with_only_markers_and_aborted_records_left_has_no_lag() {
 }
 
 #[test]
+fn expired_commit_marker_is_not_a_lost_message() {
+    let fixture = Fixture::standalone();
+    let clock = fixture.cluster.clock;
+    let partition = || fixture.get("/v1/topics/t")["partition_states"][0].take();
+    let lost = |group: &str| {
+        fixture.get(&format!("/v1/groups/{group}"))["partitions"][0]["expired_records"].take()
+    };
+    fixture.create_topic("t", 1, json!({}));
+    transact(&fixture, "t", &[("a", "1"), ("b", "2")], true);
+    wait::until("the marker is written", || {
+        partition()["high_watermark"] == 3
+    });
+    for (group, offset) in [("behind", 1), ("done", 2)] {
+        let commit = json!({ "topic": "t", "offsets": [{ "partition": 0, "offset": offset }] });
+        fixture.post(&format!("/v1/groups/{group}/offsets:commit"), commit);
+    }
+    let change = json!({ "settings": { "retention.ms": "10000" } });
+    fixture.call("PATCH", "/v1/topics/t", &change);
+    clock.advance_until("the log is empty", || partition()["log_start_offset"] == 3);
+    assert_eq!([lost("behind"), lost("done")], [1, 0]);
+    super::attention::wait_for_findings(&fixture, json!([["loss", "behind"]]));
+}
+
+#[test]
 fn partitions_that_end_in_markers_are_read_only_once_for_the_lag() {
     const PARTITIONS: usize = 300;
     let fixture = Fixture::standalone();

@@ -411,6 +411,7 @@ mod tests {
                 remote: None,
                 compaction: None,
                 last_stable_offset: None,
+                deleted_markers: 0,
             })
         };
         let ranges = Logs::from([

@@ -131,6 +131,7 @@ fn snapshot() -> Snapshot {
         remote: None,
         compaction: None,
         last_stable_offset: None,
+        deleted_markers: 0,
     };
     let tenant = || ("tenant", String::from("t"));
     let topic = || ("topic", String::from("a\"b"));

@@ -435,6 +435,7 @@ impl World {
                     log_bytes: 0,
                     remote: None,
                     last_stable_offset: None,
+                    deleted_markers: 0,
                     compaction: None,
                 })))
             }

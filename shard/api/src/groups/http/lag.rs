@@ -135,6 +135,7 @@ pub(crate) fn combine(
                 empty_until: None,
                 stats: log.map(|log| LogStats {
                     log_start_offset: log.log_start_offset,
+                    deleted_markers: log.deleted_markers,
                     high_watermark: log.high_watermark,
                     log_bytes: retained_bytes(&log),
                     oldest_unread_ms: None,
