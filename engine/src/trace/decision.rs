@@ -166,7 +166,7 @@ impl Case<'_> {
     fn undelivered(&self, contract: Contract, due_ms: Option<u64>) -> Verdict {
         let inspection = &self.evidence.inspection;
         if let Some(blocker) = inspection.blocker {
-            return behind_message(blocker, contract);
+            return behind_message(blocker, contract, self.evidence);
         }
         if let Some(due_ms) = due_ms.filter(|due_ms| *due_ms > self.now_ms) {
             return Verdict::new(State::Delayed, "Its producer has delayed it.")
@@ -306,7 +306,7 @@ fn behind_partition(position: SourcePosition) -> Verdict {
     }
 }
 
-fn behind_message(blocker: Blocker, contract: Contract) -> Verdict {
+fn behind_message(blocker: Blocker, contract: Contract, evidence: &Evidence) -> Verdict {
     let offset = blocker.position.offset;
     let condition = match blocker.stage {
         None => return behind_partition(blocker.position),
@@ -324,7 +324,11 @@ fn behind_message(blocker: Blocker, contract: Contract) -> Verdict {
     let mut verdict = Verdict::new(State::Blocked, detail);
     verdict.blocked_by = Some(blocker.position);
     if blocker.stage == Some(Stage::Paused) {
-        verdict.remedies.push(Remedy::Redrive(offset));
+        if evidence.coverage == Coverage::Retained && !evidence.has_dead_letter_of_blocker {
+            verdict.add_detail("The dead-letter topic does not have that message.");
+        } else {
+            verdict.remedies.push(Remedy::Redrive(offset));
+        }
     }
     if blocker.is_skippable {
         verdict.remedies.push(skip(contract, offset));

@@ -83,7 +83,9 @@ pub struct Evidence {
     pub history: Option<History>,
     /// The message's dead letters, oldest first.
     pub dead_letters: Vec<DeadLetterSummary>,
-    /// Whether those are all of them.
+    /// Whether a dead letter of [`Inspection::blocker`] was found.
+    pub has_dead_letter_of_blocker: bool,
+    /// Whether all dead letters were examined.
     pub coverage: Coverage,
 }
 

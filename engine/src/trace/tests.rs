@@ -49,6 +49,7 @@ fn share(contract: Contract, stage: Stage) -> Story {
             },
             history: None,
             dead_letters: vec![],
+            has_dead_letter_of_blocker: false,
             coverage: Coverage::Complete,
         },
     }

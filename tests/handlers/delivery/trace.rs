@@ -183,6 +183,38 @@ fn dead_letter_in_an_earlier_topic_is_not_silently_done() {
 }
 
 #[test]
+fn redrive_is_offered_only_while_the_dead_letter_exists() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
+    fixture.publish("t", &[("a", "0"), ("b", "1")]);
+    for (count, message) in (1..).zip(fixture.lease("g", "t", 2)) {
+        fixture.nack("g", &[message], "permanent", "invalid");
+        corelog_steps::delivery::growth::await_dead_letters(&fixture, count);
+    }
+    fixture.publish("t", &[("a", "2"), ("b", "3")]);
+    let expect_redrives = |expected: [bool; 4]| {
+        let offers_redrive = |offset: u64| {
+            let body = json!({ "partition": 0, "offset": offset });
+            let page = fixture.post("/v1/topics/t/messages:trace", body);
+            page.to_string().contains("dlq redrive")
+        };
+        wait::for_state(
+            || [0, 1, 2, 3].map(offers_redrive),
+            |found| *found == expected,
+        );
+    };
+    expect_redrives([true; 4]);
+
+    let listed = fixture.get("/v1/groups/g/dead-letters?topic=t");
+    let topic = listed["dead_letter_topic"].as_str().unwrap();
+    let offsets = json!({ "offsets": [{ "partition": 0, "offset": 1 }] });
+    fixture.post(&format!("/v1/topics/{topic}/messages:delete"), offsets);
+    expect_redrives([false, true, false, true]);
+    fixture.call("DELETE", &format!("/v1/topics/{topic}"), &Value::Null);
+    expect_redrives([false; 4]);
+}
+
+#[test]
 fn dead_letters_are_found_in_their_own_partition_and_in_the_first() {
     let fixture = Fixture::standalone();
     // The dead-letter topic has eight partitions.

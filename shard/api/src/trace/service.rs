@@ -91,7 +91,7 @@ impl Traces<'_> {
     }
 }
 
-/// What the dead-letter topic of a group has of the traced messages.
+/// What the dead-letter topic of a group has of the traced messages, and of those that they wait for.
 struct FoundDeadLetters {
     /// The latest ones of each message, by their failure sequence.
     latest: BTreeMap<SourcePosition, BTreeMap<u64, DeadLetterSummary>>,
@@ -208,7 +208,10 @@ impl Tracer<'_> {
     ) -> Result<GroupVerdicts, Rejection> {
         let mut known = inspections.iter().flatten();
         let dead_letters = if known.any(|inspection| inspection.has_dead_letters) {
-            self.dead_letters_of(group, subjects).await
+            let own = subjects.iter().map(|subject| subject.position);
+            let blockers = inspections.iter().flatten().filter_map(paused_blocker);
+            self.dead_letters_of(group, own.chain(blockers).collect())
+                .await
         } else {
             FoundDeadLetters::none()
         };
@@ -229,11 +232,14 @@ impl Tracer<'_> {
                         None => None,
                     };
                     let coverage = dead_letters.coverage_of(partition, &inspection);
+                    let has_dead_letter_of_blocker = paused_blocker(&inspection)
+                        .is_some_and(|position| dead_letters.latest.contains_key(&position));
                     let evidence = Evidence {
                         reader,
                         inspection,
                         history: copy.map(|copy| copy.history),
                         dead_letters: dead_letters.of(subject).cloned().collect(),
+                        has_dead_letter_of_blocker,
                         coverage,
                     };
                     decide(subject, &evidence, self.service.shard.now().wall.0)
@@ -294,8 +300,11 @@ impl Tracer<'_> {
         }
     }
 
-    async fn dead_letters_of(&self, group: &TracedGroup, subjects: &[Subject]) -> FoundDeadLetters {
-        let positions = BTreeSet::from_iter(subjects.iter().map(|subject| subject.position));
+    async fn dead_letters_of(
+        &self,
+        group: &TracedGroup,
+        positions: BTreeSet<SourcePosition>,
+    ) -> FoundDeadLetters {
         let sources = BTreeSet::from_iter(positions.iter().map(|position| position.partition));
         let counts = BTreeMap::from_iter(sources.iter().map(|source| (*source, Cell::new(0_u64))));
         let is_wanted = |dead_letter: &DeadLetter| {
@@ -396,6 +405,12 @@ fn inspection_request(logs: &RetryLogs, subjects: &[Subject]) -> (PartitionId, I
         logs.of(subjects[0].position.partition),
         Inspect(messages.collect()),
     )
+}
+
+/// The dead-lettered message for which the inspected one waits.
+fn paused_blocker(inspection: &Inspection) -> Option<SourcePosition> {
+    let blocker = inspection.blocker?;
+    (blocker.stage == Some(Stage::Paused)).then_some(blocker.position)
 }
 
 fn position_of(dead_letter: &DeadLetter) -> SourcePosition {
