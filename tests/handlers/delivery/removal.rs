@@ -69,6 +69,11 @@ fn preview_counts_the_messages_that_groups_have_not_processed() {
         assert_eq!(preview["groups"], Value::from_iter(groups), "{body}");
         assert_eq!(preview["has_unknown_groups"], false, "{body}");
         assert_eq!(preview["warning"].is_null(), messages == 0, "{body}");
+        assert_eq!(
+            preview["warning"].to_string().contains("whole segments"),
+            messages > 0 && body.to_string().contains("retention"),
+            "{body}"
+        );
     }
     assert_eq!(
         fixture.get("/v1/topics/t")["settings"].get("retention.ms"),

@@ -143,12 +143,12 @@ pub(crate) async fn preview_deletion(
         add_groups(&owner, &name, &prefixes, &mut preview).await;
         add_dead_letters(&owner, &name, &mut preview).await;
     }
-    preview.warning = describe_loss(topic, &preview);
+    preview.warning = describe_loss(topic, &extent, &preview);
     Ok(deletion_preview_response(&preview))
 }
 
 /// `None` if nothing would be deleted.
-fn describe_loss(topic: &str, preview: &DeletionPreview) -> Option<String> {
+fn describe_loss(topic: &str, extent: &Extent, preview: &DeletionPreview) -> Option<String> {
     let unavailable = preview.unavailable_partitions;
     if preview.messages == 0 && unavailable == 0 {
         return None;
@@ -186,6 +186,11 @@ fn describe_loss(topic: &str, preview: &DeletionPreview) -> Option<String> {
         text += "; not all groups could be checked";
     } else if preview.groups.is_empty() && preview.unredriven.is_empty() && unavailable == 0 {
         text += "; no group has any of them left to process";
+    }
+    if let Extent::Beyond { age_ms, bytes, .. } = extent
+        && (age_ms.is_some() || bytes.is_some())
+    {
+        text += "; retention deletes whole segments, so a message stays until all of its segment is beyond the limit";
     }
     Some(text)
 }
