@@ -181,7 +181,7 @@ fn keys_are_found_as_they_are_shown() {
     assert_eq!(count("dlq list -k order-7"), 1);
     let paused = String::from_utf8(run(&broker, "group paused").stdout).unwrap();
     assert!(paused.contains(r#"{"size":1}"#), "{paused}");
-    assert_eq!(count(r#"group skip g -t k -k {"size":1}"#), 1);
+    assert_eq!(count(r#"group skip g -y -t k -k {"size":1}"#), 1);
     let redrive = json_lines(&run(&broker, "dlq redrive g -t k -k order-7 --json"));
     assert_eq!(redrive[0]["progress"]["redriven"], 1);
 

@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::describe::describe;
 use super::{GroupArguments, SubscriptionFilter};
+use crate::command::confirmation::Confirmation;
 use crate::command::dlq::parse_time;
 use crate::command::http_client::ConnectionArguments;
 use crate::command::topic::changed_settings;
@@ -53,6 +54,8 @@ pub struct SkipArguments {
     #[arg(long)]
     offset: Option<u64>,
     #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
     subscription: SubscriptionArguments,
 }
 
@@ -85,6 +88,8 @@ pub struct SkipMatchingArguments {
     /// Only this partition.
     #[arg(short, long)]
     partition: Option<u32>,
+    #[command(flatten)]
+    confirmation: Confirmation,
     #[command(flatten)]
     subscription: SubscriptionArguments,
 }
@@ -204,6 +209,13 @@ pub fn skip(arguments: &SkipArguments, output: &Output) -> Result<(), Failure> {
         Some(_) => None,
         None => find_blocking_message(paused(), &key, arguments.partition),
     };
+    arguments.confirmation.ask(|| {
+        let what = match blocking.or(arguments.partition.zip(arguments.offset)) {
+            Some((partition, offset)) => format!("offset {offset} in partition {partition}"),
+            None => String::from("what blocks this key or partition"),
+        };
+        Ok(Some(describe_skip(&what, &arguments.subscription)))
+    })?;
     let located = match blocking {
         Some(message) => skip_located(&brokers, group, &request, message)?,
         None => None,
@@ -223,6 +235,11 @@ pub fn skip(arguments: &SkipArguments, output: &Output) -> Result<(), Failure> {
         })?;
     }
     Ok(())
+}
+
+fn describe_skip(what: &str, subscription: &SubscriptionArguments) -> String {
+    let SubscriptionArguments { group, topic, .. } = subscription;
+    format!("group {group} gives up {what} of topic {topic}, which cannot be undone")
 }
 
 /// The partition and the offset of the message to skip, if `key` and `partition` match one paused key.
@@ -298,7 +315,7 @@ pub fn skip_matching(arguments: &SkipMatchingArguments, output: &Output) -> Resu
         topic,
         connection,
     } = &arguments.subscription;
-    let mut request = SkipMatchingRequest {
+    let request = SkipMatchingRequest {
         topic: topic.clone(),
         partition: arguments.partition,
         key_prefix: arguments.key_prefix.clone(),
@@ -310,6 +327,36 @@ pub fn skip_matching(arguments: &SkipMatchingArguments, output: &Output) -> Resu
         page_token: None,
     };
     let brokers = connection.discover()?;
+    if !request.dry_run {
+        let dry_run = SkipMatchingRequest {
+            dry_run: true,
+            ..request.clone()
+        };
+        arguments.confirmation.ask(|| {
+            let count = skip_all_pages(&brokers, group, dry_run)?.len();
+            let what = counted(count, "dead letter");
+            Ok((count > 0).then(|| describe_skip(&what, &arguments.subscription)))
+        })?;
+    }
+    let keys = skip_all_pages(&brokers, group, request)?;
+    output.list(&keys, |keys| {
+        paused_table(keys.iter().map(|entry| paused_row(entry, None)))
+    })?;
+    let verb = if arguments.dry_run {
+        "dry run: would skip"
+    } else {
+        "skipped"
+    };
+    output.note(&format!("{verb} {}", counted(keys.len(), "message")));
+    Ok(())
+}
+
+/// Returns the keys that were skipped, or that would be in a dry run.
+fn skip_all_pages(
+    brokers: &AdminClient,
+    group: &str,
+    mut request: SkipMatchingRequest,
+) -> Result<Vec<PausedKey>, Failure> {
     let mut keys = Vec::new();
     loop {
         let page = match brokers.call(&operations::skip_matching_keys(group, &request)) {
@@ -323,19 +370,9 @@ pub fn skip_matching(arguments: &SkipMatchingArguments, output: &Output) -> Resu
         keys.extend(page.paused);
         request.page_token = page.next_page_token;
         if request.page_token.is_none() {
-            break;
+            return Ok(keys);
         }
     }
-    output.list(&keys, |keys| {
-        paused_table(keys.iter().map(|entry| paused_row(entry, None)))
-    })?;
-    let verb = if request.dry_run {
-        "dry run: would skip"
-    } else {
-        "skipped"
-    };
-    output.note(&format!("{verb} {}", counted(keys.len(), "message")));
-    Ok(())
 }
 
 /// Pauses or resumes a share group.

@@ -163,8 +163,15 @@ fn resume_both_keys(fixture: &Fixture) {
         1
     );
     assert_eq!(consume("-g g -n 2"), "a:1\na:0\n");
-    assert_prints(fixture, "group skip g -t t -k b", 0, "skipped t/");
-    assert_prints(fixture, "group skip g -t t -k b", 1, "corelog group paused");
+    let unconfirmed = "of topic t, which cannot be undone; pass --yes";
+    assert_prints(fixture, "group skip g -t t -k b", 1, unconfirmed);
+    assert_prints(fixture, "group skip g -t t -k b -y", 0, "skipped t/");
+    assert_prints(
+        fixture,
+        "group skip g -t t -k b -y",
+        1,
+        "corelog group paused",
+    );
     assert_eq!(consume("-g g -n 1"), "b:0\n");
     assert_prints(
         fixture,
@@ -453,7 +460,7 @@ fn skip_by_key_waits_for_a_failover() {
     brokers[2].kill9().unwrap();
     assert_prints(
         &fixture,
-        "group skip g -t t -k a",
+        "group skip g -t t -k a --yes",
         0,
         "skipped t/0 offset 0",
     );
@@ -465,12 +472,18 @@ fn operator_pauses_a_group_corrects_a_message_and_skips_by_filter() {
     fail_two_keys(&fixture);
     assert_prints(&fixture, "group pause misspelled", 1, "does not exist");
     assert_prints(&fixture, "group skip-matching g -t t", 2, "--all");
+    assert_prints(
+        &fixture,
+        "group skip-matching g -t t --all",
+        1,
+        "gives up 2 dead letters",
+    );
     let output = run(
         &fixture,
         r#"
         corelog group pause g
         corelog group skip-matching g -t t --all --dry-run 2>&1 | grep -o 'would skip.*'
-        corelog group skip-matching g -t t --error-class permanent 2>&1 | grep -o 'skipped.*'
+        corelog group skip-matching g -t t --error-class permanent --yes 2>&1 | grep -o 'skipped.*'
         printf fixed | corelog dlq correct g -t t -k a --payload-file - >&2
         corelog consume t -g g --share --exit-at-end
         corelog group resume g

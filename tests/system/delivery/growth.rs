@@ -124,6 +124,6 @@ fn delayed_message_that_blocks_its_key_is_listed_and_skipped() {
     assert!(entry["error_class"].is_null() && entry["retry_at_ms"].is_u64());
     let listed = run(&fixture, "corelog group paused g --topic t");
     assert!(listed.contains("(delayed)"), "{listed}");
-    run(&fixture, "corelog group skip g --topic t --key alice");
+    run(&fixture, "corelog group skip g --topic t --key alice --yes");
     finish(&fixture, 1, "next");
 }

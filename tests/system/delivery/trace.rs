@@ -28,6 +28,7 @@ fn follow_remedy(fixture: &Fixture, topic: &str, offset: u64, text: &str) {
             .find(|command| command.contains(text))
             .map(str::to_owned)
     });
+    let command = command.replace("group skip", "group skip --yes");
     // The command must repeat the address that the trace was given.
     run(fixture, &format!("CORELOG_BOOTSTRAP=127.0.0.1:1 {command}"));
 }
