@@ -50,12 +50,27 @@ pub(super) fn describe(
 ) -> Result<Verbatim<Group<'static>>, Failure> {
     match brokers.call(&in_tenant(operations::describe_group(group), tenant).verbatim()) {
         Err(AdminError::Rejected(problem)) if problem.kind == "group_id_not_found" => {
-            Err(Failure::new(format!(
+            let failure = Failure::new(format!(
                 "group {} does not exist; `corelog group list` shows the existing groups",
                 escape(group)
-            )))
+            ));
+            Err(match tenant {
+                Some(_) => failure,
+                None => not_in_own_tenant(brokers, failure),
+            })
         }
         result => Ok(result?),
+    }
+}
+
+/// Explains a missing group or topic to an operator, whom an alert or a finding may have sent to that of another tenant.
+pub(super) fn not_in_own_tenant(brokers: &AdminClient, failure: Failure) -> Failure {
+    match brokers.call(&operations::whoami()) {
+        Ok(own) if own.authenticated && own.role == Role::Operator => Failure::new(format!(
+            "in your tenant {}, {}; for a group of another tenant, use `corelog group describe GROUP --tenant TENANT`; its keys and dead letters need a user of that tenant, which `corelog user create NAME --tenant TENANT --admin` creates",
+            own.tenant, failure.message
+        )),
+        _ => failure,
     }
 }
 

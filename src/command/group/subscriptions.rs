@@ -8,7 +8,7 @@ use corelog_client::admin::{AdminClient, AdminError};
 use serde::Serialize;
 use serde_json::json;
 
-use super::describe::describe;
+use super::describe::{describe, not_in_own_tenant};
 use crate::command::http_client::ConnectionArguments;
 use crate::escape::escape;
 use crate::failure::Failure;
@@ -41,7 +41,12 @@ impl SubscriptionFilter {
     ) -> Result<(), Failure> {
         let brokers = self.connection.discover()?;
         if let (Some(group), Some(topic)) = (&self.group, &self.topic) {
-            return output.list(&list(&brokers, group, topic)?, table);
+            return match list(&brokers, group, topic) {
+                Err(AdminError::Rejected(problem)) if problem.status == 404 => Err(
+                    not_in_own_tenant(&brokers, AdminError::Rejected(problem).into()),
+                ),
+                result => output.list(&result?, table),
+            };
         }
         let mut is_empty = true;
         for (group, topic) in self.resolve(&brokers, output)? {

@@ -183,6 +183,19 @@ fn control_lease_ends_sessions() {
 }
 
 #[test]
+fn operator_is_told_how_to_list_the_dead_letters_of_another_tenant() {
+    let secured = two_tenants(Setup::standalone());
+    for arguments in ["dlq list billing", "dlq list billing --topic orders"] {
+        for (user, has_remedy) in [(OPERATOR, true), ("bank", false)] {
+            let output = secured.cli(user, arguments).output().unwrap();
+            let error = String::from_utf8_lossy(&output.stderr);
+            assert!(!output.status.success(), "{output:?}");
+            assert_eq!(error.contains("corelog user create"), has_remedy, "{error}");
+        }
+    }
+}
+
+#[test]
 fn receiving_broker_authorizes_forwarded_requests() {
     let mut secured = Setup::zones().start();
     // With one replica, no failover can make the open broker the leader.
