@@ -13,7 +13,7 @@ use crate::channel::ReplyReceiver;
 use crate::reactor::Reactor;
 use crate::tasks::{self, Metadata, Priority};
 use crate::timers::Sleep;
-use crate::{blocking_pool, ring, test_clock};
+use crate::{blocking_pool, ring, running_task, test_clock};
 
 pub use crate::blocking_pool::blocking;
 pub use crate::reactor::CoreOptions;
@@ -163,6 +163,10 @@ pub async fn sleep(duration: Duration) {
 pub async fn timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
     let timed_out = async {
         sleep(duration).await;
+        // At the end of a time slice, `future` may have yielded instead of taking I/O that has completed.
+        if running_task::is_yield_due() {
+            tasks::yield_now().await;
+        }
         None
     };
     futures_lite::future::or(async { Some(future.await) }, timed_out).await

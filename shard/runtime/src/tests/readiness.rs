@@ -80,6 +80,24 @@ fn data_that_arrives_during_a_stall_does_not_time_out() {
 }
 
 #[test]
+fn read_that_yields_at_the_end_of_a_time_slice_does_not_time_out() {
+    const TIMEOUT: Duration = Duration::from_millis(10);
+    on_a_core(|| async {
+        let (stream, mut peer) = stream_pair(DEADLINE);
+        let mut read = pin!(async { timeout(TIMEOUT, stream.read(&mut [0])).await });
+        yield_now().await;
+        // The first poll may yield before it waits for the socket.
+        for _ in 0..2 {
+            assert!(poll_once(&mut read).await.is_none());
+        }
+        peer.write_all(b"x").unwrap();
+        sleep(10 * TIMEOUT).await;
+        std::thread::sleep(TIMEOUT);
+        assert!(matches!(read.await, Some(Ok(1))));
+    });
+}
+
+#[test]
 fn busy_core_receives_a_whole_burst_of_completions() {
     on_a_core(|| async {
         let (streams, peers) = many_pairs();
