@@ -110,8 +110,7 @@ impl Marker {
         Some(Self {
             salt: body.try_get_u64().ok()?,
             file_bytes: body.try_get_u64().ok()?,
-            // The first markers lacked this field.
-            generation: body.try_get_u64().unwrap_or(0),
+            generation: body.try_get_u64().ok()?,
         })
     }
 }
