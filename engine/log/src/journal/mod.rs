@@ -28,7 +28,7 @@ mod set;
 mod tests;
 mod turns;
 
-use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -196,8 +196,8 @@ pub struct Journal {
     /// The generation in the last update of the marker, which may have failed.
     marked_generation: u64,
     is_writing_marker: bool,
-    /// The partitions whose tails may have bytes of the previous generation.
-    draining: BTreeSet<PartitionId>,
+    /// The partitions whose tails may have bytes of the previous generation, and the position at which those end.
+    draining: BTreeMap<PartitionId, u64>,
     drain_pace: DrainPace,
     turns: Turns,
     due: VecDeque<PartitionId>,
@@ -232,7 +232,7 @@ impl Journal {
             is_writing_header: false,
             marked_generation: 0,
             is_writing_marker: false,
-            draining: BTreeSet::new(),
+            draining: BTreeMap::new(),
             drain_pace: DrainPace::InTurns,
             turns: Turns::new(settings.file_bytes() / 2, settings.salt),
             due: VecDeque::new(),
@@ -496,21 +496,28 @@ impl Journal {
         };
         partition.is_flushing = true;
         let tail = &partition.tail;
+        // An incomplete block would be copied and written again by the next flush, so it stays unless something waits for it.
+        let blocks_end = tail.end() - tail.end() % BLOCK;
+        let is_enough = partition.blocked.is_empty()
+            && blocks_end > tail.start
+            && self.draining.get(&id).is_none_or(|end| *end <= blocks_end);
+        let end = if is_enough { blocks_end } else { tail.end() };
+        let bytes = (end - tail.start) as usize;
         let request = DiskRequest::Write {
             file: FileId {
                 partition: id,
                 file: LogFile::Segment(tail.base),
             },
             position: Position(tail.start),
-            parts: tail.parts(),
+            parts: tail.parts(end),
         };
         self.flushes.count += 1;
-        self.flushes.bytes += tail.bytes();
+        self.flushes.bytes += bytes;
         let task = Task::Flush {
             partition: id,
             generation: self.generation,
-            end: tail.end(),
-            bytes: tail.bytes(),
+            end,
+            bytes,
         };
         self.submit(task, request, queue);
     }
@@ -532,7 +539,8 @@ impl Journal {
                 .partitions
                 .iter()
                 .filter(|(_, partition)| !partition.tail.is_empty());
-            self.draining.extend(unflushed.map(|(id, _)| id));
+            self.draining
+                .extend(unflushed.map(|(id, partition)| (id, partition.tail.end())));
             self.drain_pace = DrainPace::InTurns;
         }
         self.schedule_flushes(now);
@@ -570,7 +578,7 @@ impl Journal {
 
     fn schedule_flushes(&mut self, now: Monotonic) {
         while let Some(id) = self.turns.next(&self.partitions) {
-            let is_draining = self.draining.contains(&id);
+            let is_draining = self.draining.contains_key(&id);
             let partition = self.partition(id);
             if (is_draining || partition.tail.bytes() >= TURN_TAIL_BYTES)
                 && !core::mem::replace(&mut partition.is_due, true)
@@ -588,7 +596,7 @@ impl Journal {
     }
 
     fn schedule_draining(&mut self) {
-        for id in &self.draining {
+        for id in self.draining.keys() {
             if let Some(partition) = self.partitions.get_mut(id)
                 && !core::mem::replace(&mut partition.is_due, true)
             {
@@ -836,7 +844,7 @@ impl Journal {
         tail.on_flushed(end);
         if tail.is_empty() || generation == self.generation {
             self.draining.remove(&id);
-        } else if self.draining.contains(&id) {
+        } else if self.draining.contains_key(&id) {
             self.flush(id, queue);
         }
     }

@@ -65,8 +65,19 @@ impl Tail {
         self.start + self.bytes as u64
     }
 
-    pub fn parts(&self) -> Vec<Bytes> {
-        self.parts.iter().cloned().collect()
+    /// The buffers of the bytes before the position `end`.
+    pub fn parts(&self, end: u64) -> Vec<Bytes> {
+        let mut left = (end - self.start) as usize;
+        let mut parts = Vec::with_capacity(self.parts.len());
+        for part in &self.parts {
+            if left == 0 {
+                break;
+            }
+            let length = part.len().min(left);
+            parts.push(part.slice(..length));
+            left -= length;
+        }
+        parts
     }
 
     pub fn push(&mut self, part: Bytes) {
