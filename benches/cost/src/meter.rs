@@ -64,8 +64,14 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, bytes: usize) -> *mut u8 {
         ALLOCATIONS.set(ALLOCATIONS.get() + 1);
+        let copied_bytes = COPIED_BYTES.get();
         // SAFETY: the caller upholds the contract of `GlobalAlloc::realloc`.
-        unsafe { Jemalloc.realloc(block, layout, bytes) }
+        let moved = unsafe { Jemalloc.realloc(block, layout, bytes) };
+        // Only a vector of bytes can hold records. The others are tables and queues that grow.
+        if layout.align() > 1 {
+            COPIED_BYTES.set(copied_bytes);
+        }
+        moved
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {

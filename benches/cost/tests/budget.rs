@@ -75,15 +75,15 @@ fn journaled_load_has_no_bursts_and_two_copies() {
         rate: 10_000,
         producers: 16,
         consumers: 0,
-        warm_up_records: 30_000,
-        records: 40_000,
+        warm_up_records: 40_000,
+        records: 35_000,
         ..SMALL
     };
     let report = scenario.run();
     assert!(report.write_amplification() > 2.0, "{report}");
     assert!(report.peak_write_percent <= 300, "{report}");
-    // A flush also copies the block at which it ends, and those that lie in two chunks of the append buffer.
-    assert!(report.copies() < 2.15, "{report}");
+    // The margin is for the headers of peer messages, and for the few bytes that complete the last block of an append buffer's chunk.
+    assert!(report.copies() < 2.025, "{report}");
 }
 
 #[test]

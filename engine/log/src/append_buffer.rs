@@ -7,8 +7,9 @@
 //! Invariants:
 //! 1. Only the number of copies depends on the layout, so addresses affect no decision.
 //! 2. A chunk is no larger than the limit, or than half of the bytes that the log has appended since it was idle.
+//! 3. A chunk ends at a block boundary.
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use corelog_base::limits::BLOCK_BYTES;
 
 /// A batch of this size is not copied, because it is a large part of the buffer in which it has arrived.
@@ -20,12 +21,14 @@ const CHUNK_BYTES_MIN: usize = 32 << 10;
 /// A chunk has space for at least this many batches like its first. No budget counts the end that remains unused.
 const CHUNK_BATCHES_MIN: usize = 8;
 
-/// The size at which the copy of the block between two chunks no longer matters.
+/// The size at which the batch that lies in two chunks no longer matters.
 const CHUNK_BYTES_MAX: usize = (256 << 10) - BLOCK_BYTES;
 
 #[derive(Debug, Default)]
 pub(super) struct AppendBuffer {
     chunk: Option<Chunk>,
+    /// The chunk into which the last batch did not fit, until [`AppendBuffer::complete_block`].
+    previous: Option<Chunk>,
     /// The bytes that were copied so far. An idle log drops its buffer.
     recent_bytes: usize,
     limit_bytes: usize,
@@ -54,6 +57,7 @@ impl AppendBuffer {
         }
         let chunk_bytes = (self.recent_bytes / 2).min(self.limit_bytes);
         let is_worthwhile = chunk_bytes >= CHUNK_BYTES_MIN.max(CHUNK_BATCHES_MIN * batches.len());
+        self.previous = self.chunk.take();
         self.chunk = is_worthwhile.then(|| Chunk::new(chunk_bytes, position));
         let copy = self
             .chunk
@@ -61,10 +65,20 @@ impl AppendBuffer {
             .and_then(|chunk| chunk.copy(batches, position));
         copy.unwrap_or_else(|| BytesMut::from(batches))
     }
+
+    /// If the batch at `position` has started a new chunk, fills the last block of the previous one with the batch's first bytes, and
+    /// returns them. That block can then be written in place too. The batch must have its final content.
+    pub fn complete_block(&mut self, batch: &[u8], position: u64) -> Option<Bytes> {
+        let mut previous = self.previous.take()?;
+        let missing_bytes = position.next_multiple_of(BLOCK_BYTES as u64) - position;
+        let head = previous.copy(batch.get(..missing_bytes as usize)?, position)?;
+        Some(head.freeze())
+    }
 }
 
 impl Chunk {
-    fn new(bytes: usize, position: u64) -> Self {
+    fn new(bytes_max: usize, position: u64) -> Self {
+        let bytes = bytes_max - (position as usize + bytes_max) % BLOCK_BYTES;
         let mut allocation = BytesMut::with_capacity(bytes + BLOCK_BYTES);
         let skipped = (position as usize).wrapping_sub(allocation.as_ptr().addr()) % BLOCK_BYTES;
         let mut spare = allocation.split_off(skipped);
@@ -108,6 +122,28 @@ mod tests {
                 assert_eq!((copy.as_ptr().addr() ^ position as usize) % BLOCK_BYTES, 0);
             }
             position += batch.len() as u64;
+        }
+    }
+
+    #[test]
+    fn no_block_lies_in_two_chunks() {
+        let mut buffer = AppendBuffer::default();
+        buffer.set_limit(CHUNK_BYTES_MIN);
+        buffer.recent_bytes = usize::MAX;
+        let mut previous = buffer.copy(&[], 0).freeze();
+        for round in 0..1_000 {
+            let batch = [round as u8; 1_003];
+            let position = round * batch.len();
+            let copy = buffer.copy(&batch, position as u64).freeze();
+            match buffer.complete_block(&copy, position as u64) {
+                Some(head) => {
+                    assert_eq!(head.as_ptr(), previous.as_ptr_range().end);
+                    assert_eq!((position + head.len()) % BLOCK_BYTES, 0);
+                    assert!(batch.starts_with(&head));
+                }
+                None => assert!(round == 0 || copy.as_ptr() == previous.as_ptr_range().end),
+            }
+            previous = copy;
         }
     }
 

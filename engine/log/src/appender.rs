@@ -54,6 +54,8 @@ fn block_end(position: u64) -> u64 {
 #[derive(Clone, Debug)]
 pub(super) struct StagedBatch {
     pub bytes: Bytes,
+    /// The first of `bytes` again, in memory from which they need not be copied for a write. Usually empty.
+    head: Bytes,
     pub start: Cursor,
     pub end_offset: Offset,
     /// The appender's `running_crc` before this batch.
@@ -232,8 +234,9 @@ impl SegmentAppender {
         &self.staged
     }
 
-    /// Stages a batch at the end. [`SegmentAppender::flush`] writes it.
-    pub fn append(&mut self, header: &BatchHeader, bytes: Bytes, time_ms: u64) {
+    /// Stages a batch at the end. [`SegmentAppender::flush`] writes it, and takes its first bytes from `head`.
+    pub fn append(&mut self, header: &BatchHeader, bytes: Bytes, head: Bytes, time_ms: u64) {
+        debug_assert!(bytes.starts_with(&head), "head differs from its batch");
         let start = self.end();
         let crc_before = self.running_crc;
         self.running_crc = add_batch_crc(crc_before, &bytes, header.crc);
@@ -246,6 +249,7 @@ impl SegmentAppender {
         );
         self.staged.push_back(StagedBatch {
             bytes,
+            head,
             start,
             end_offset: self.end_offset,
             crc_before,
@@ -485,7 +489,7 @@ impl SegmentAppender {
             PartialBlock::Cached(parts) if range.start < self.durable_position => &parts[..],
             _ => &[],
         };
-        let mut parts = Vec::with_capacity(partial_block.len() + self.staged.len());
+        let mut parts = Vec::with_capacity(partial_block.len() + self.staged.len() + 1);
         parts.extend_from_slice(partial_block);
         let first = self
             .staged
@@ -494,9 +498,15 @@ impl SegmentAppender {
             if batch.start.position >= range.end {
                 break;
             }
-            let from = range.start.max(batch.start.position) - batch.start.position;
-            let to = range.end.min(batch.end()) - batch.start.position;
-            parts.push(batch.bytes.slice(from as usize..to as usize));
+            let from = (range.start.max(batch.start.position) - batch.start.position) as usize;
+            let to = (range.end.min(batch.end()) - batch.start.position) as usize;
+            let middle = batch.head.len().clamp(from, to);
+            if from < middle {
+                parts.push(batch.head.slice(from..middle));
+            }
+            if middle < to {
+                parts.push(batch.bytes.slice(middle..to));
+            }
         }
         let bytes: usize = parts.iter().map(Bytes::len).sum();
         assert_eq!(
@@ -695,7 +705,7 @@ mod tests {
         let mut appender = SegmentAppender::without_file(Offset::ZERO);
         let bytes = batch(100, 1);
         let header = BatchHeader::parse(&bytes).expect("the batch is invalid");
-        appender.append(&header, bytes, 0);
+        appender.append(&header, bytes, Bytes::new(), 0);
         appender.check_invariants(&mut Checker::default());
         appender
     }
@@ -726,7 +736,7 @@ mod tests {
             let header = BatchHeader::parse(&bytes).expect("the batch is invalid");
             intact.extend(&bytes);
             bytes[corelog_batch::CRC_COVERS_FROM..].fill(0);
-            appender.append(&header, bytes.into(), 0);
+            appender.append(&header, bytes.into(), Bytes::new(), 0);
         }
         assert_eq!(appender.crc(), Some(crc32c::crc32c(&intact)));
 

@@ -215,11 +215,17 @@ impl SegmentSet {
     }
 
     /// Stages a batch in the active segment. Its offset and epoch must already be set in `bytes`.
-    pub fn append(&mut self, header: &BatchHeader, bytes: Bytes, index_interval_bytes: u32) {
+    pub fn append(
+        &mut self,
+        header: &BatchHeader,
+        bytes: Bytes,
+        head: Bytes,
+        index_interval_bytes: u32,
+    ) {
         let active = self.appenders.back_mut().zip(self.segments.back_mut());
         let (appender, segment) = active.expect("append without an active segment");
         segment.index_batch(appender.end(), header, index_interval_bytes);
-        appender.append(header, bytes, self.last_append_ms);
+        appender.append(header, bytes, head, self.last_append_ms);
         segment.set_end(appender.end().position, self.last_append_ms);
     }
 

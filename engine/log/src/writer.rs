@@ -142,8 +142,7 @@ impl Writer {
     }
 
     fn copy(&mut self, batches: &[u8], store: &Store) -> BytesMut {
-        let active = store.segments.active();
-        let position = active.map_or(0, |active| active.end().position);
+        let position = end_position(store);
         self.buffer.get_or_insert_default().copy(batches, position)
     }
 
@@ -171,7 +170,11 @@ impl Writer {
         self.was_active = true;
         self.unmetered_bytes += bytes.len() as u64;
         let interval_bytes = store.settings.index_interval_bytes;
-        store.segments.append(header, bytes, interval_bytes);
+        let buffer = self.buffer.as_mut();
+        let head = buffer.and_then(|buffer| buffer.complete_block(&bytes, end_position(store)));
+        store
+            .segments
+            .append(header, bytes, head.unwrap_or_default(), interval_bytes);
     }
 
     /// Rolls the active segment by age, and frees the buffers of an idle log.
@@ -318,6 +321,11 @@ impl Writer {
         let grant = self.preallocation_grant.unwrap_or(u64::MAX);
         grant.max(settings.extend_bytes.min)
     }
+}
+
+fn end_position(store: &Store) -> u64 {
+    let active = store.segments.active();
+    active.map_or(0, |active| active.end().position)
 }
 
 /// Uses the batch's append time. By the local clock, each old batch that a follower copies would start a segment.
