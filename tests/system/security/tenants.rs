@@ -163,7 +163,12 @@ fn check_privileges(secured: &Secured) {
                 json!({ "partitions": 9 }),
                 DENIED,
             ),
-            ("POST /users", json!({ "name": "carol" }), "201"),
+            ("POST /users", json!({ "name": "carol" }), "invalid_request"),
+            (
+                "POST /users",
+                json!({ "name": "carol", "password": "carol-password" }),
+                "201",
+            ),
             ("DELETE /users/carol", Null, "204"),
         ],
     );
