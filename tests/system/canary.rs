@@ -174,9 +174,6 @@ fn broker_failures_and_a_canary_crash_raise_no_alarm() {
     // Without a majority, publishes fail or have unknown outcomes.
     cluster.brokers[1].kill9().unwrap();
     canary.wait_for_increase("failed_total", 3.0);
-    wait::until("a message is pending", || {
-        canary.sum("pending_messages") > 0.0 && canary.sum("oldest_pending_seconds") > 0.0
-    });
     canary.assert_no_violation();
 
     canary.kill9();
@@ -378,14 +375,15 @@ fn running_canary_reports_a_second_copy() {
 #[test]
 fn unconsumed_messages_are_pending_until_the_group_skips_them() {
     let [kafka, http] = free_ports().unwrap();
-    let canary = Canary::new(format!("127.0.0.1:{kafka}"));
+    let bootstrap = format!("127.0.0.1:{kafka}");
+    let mut canary = Canary::new(bootstrap.clone());
     let scratch = Scratch::new("canary-secure").unwrap();
     let ports = format!("--kafka-port {kafka} --http-port {http}");
     let _dev = SecureDev::start(&scratch.path().join("data"), &ports);
     let directory = scratch.path().display();
     let shell = |profile: &str, script: &str| {
         let script = format!("cd '{directory}'; export CORELOG_PROFILE={profile}\n{script}");
-        readme::run(&script, &canary.bootstrap);
+        readme::run(&script, &bootstrap);
     };
     let tenant = "corelog tenant create shop
         corelog user create alice --tenant shop --admin --write-profile alice.toml";
@@ -398,6 +396,11 @@ fn unconsumed_messages_are_pending_until_the_group_skips_them() {
 
     let denial = format!("--user canary --operation read --group {NAME} --deny");
     shell("alice.toml", &format!("corelog acl create {denial}"));
+    canary.start(&format!("{FAST} {profile}"));
+    wait::until("a message is pending", || {
+        canary.sum("pending_messages") > 0.0 && canary.sum("oldest_pending_seconds") > 0.0
+    });
+    canary.kill9();
     let flags = format!("--duration 1s --interval 100ms --timeout 5s {profile}");
     let output = canary.command(&flags).output().unwrap();
     assert_eq!(output.status.code(), Some(3), "{output:?}");
