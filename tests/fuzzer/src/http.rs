@@ -14,11 +14,11 @@ use corelog_net::http::group::{validate_heartbeat, validate_join, validate_leave
 use corelog_net::http::group_settings::ChangeGroupSettingsRequest;
 use corelog_net::http::limits::body_bytes_max;
 use corelog_net::http::offsets::validate_commit;
-use corelog_net::http::paused::skip_target;
+use corelog_net::http::paused::{skip_matching_page, skip_target};
 use corelog_net::http::payloads::{Direction, DownloadRequest, UrlSigner, validate_upload};
 use corelog_net::http::producers::validate_producer;
 use corelog_net::http::publish::PublishBody;
-use corelog_net::http::redrives::validate_redrive;
+use corelog_net::http::redrives::{validate_correction, validate_redrive};
 use corelog_net::http::reset::validate_reset;
 use corelog_net::http::search::validate_search;
 use corelog_net::http::share::{validate_ack, validate_extend, validate_nack};
@@ -263,7 +263,7 @@ fn registry_change(body: &[u8]) {
     }
 }
 
-const OPERATION_SAMPLES: [&str; 11] = [
+const OPERATION_SAMPLES: [&str; 13] = [
     r#"{"positions":[{"partition":0,"offset":7}],"isolation":"read_committed","filter":{"text":"a"}}"#,
     r#"{"filter":{"message_key":"k","headers":[{"name":"n","value":"v"}],"from_ms":1,"to_ms":2},"partitions":[0],"max_lateness_ms":5,"cursor":"h4gAAAAAAAAAAPYAhAABAgMAAAA"}"#,
     r#"{"message_id":"m","all_partitions":true,"from_ms":1}"#,
@@ -273,6 +273,8 @@ const OPERATION_SAMPLES: [&str; 11] = [
     r#"{"topic":"a","message_key":"k","partition":1,"offset":7}"#,
     r#"{"topic":"a","partition":1,"offset":7,"error":"e","member_id":"m","generation":1}"#,
     r#"{"topic":"a","rate_per_s":5,"dry_run":true,"shadow_group":"s"}"#,
+    r#"{"topic":"a","dead_letter_partition":0,"dead_letter_offset":7,"payload_base64":"YQ=="}"#,
+    r#"{"topic":"a","key_prefix":"k","error_contains":"e","page_token":"AAAA"}"#,
     r#"{"messages":[{"topic":"a","payload":"b"}],"group":"g","offsets":[{"topic":"a","partition":0,"offset":1}]}"#,
     r#"{"size":5,"sha256":"0000000000000000000000000000000000000000000000000000000000000000"}"#,
 ];
@@ -287,7 +289,9 @@ fn message_operations(body: &[u8]) {
     check_rejection(&parse_body(body).and_then(validate_extend));
     check_rejection(&parse_body(body).and_then(validate_dead_letter));
     check_rejection(&parse_body(body).and_then(validate_redrive));
+    check_rejection(&parse_body(body).and_then(validate_correction));
     check_rejection(&parse_body(body).and_then(validate_transaction));
+    check_rejection(&parse_body(body).and_then(|skip| skip_matching_page(&skip)));
     check_rejection(&parse_body(body).and_then(|skip| skip_target(&skip, 3)));
     check_rejection(&parse_body(body).and_then(|upload| validate_upload(&upload)));
     check_rejection(&parse_body::<DownloadRequest>(body));
