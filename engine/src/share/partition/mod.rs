@@ -956,7 +956,8 @@ impl SharePartition {
             copies: self.outbox_batch.clone(),
             chunks: self.opening.loading().collect(),
         };
-        self.rewrite.add_needs(&mut needs.copies, &mut needs.chunks);
+        self.rewrite
+            .add_needs(&mut needs.copies, &mut needs.chunks, state);
         self.rekeying.add_needs(&mut needs.copies, state, cx);
         self.buffers.update(&needs, state, cx);
     }

@@ -73,8 +73,11 @@ enum Item {
 
 impl Rewrite {
     /// Adds the content that the pass needs next.
-    pub fn add_needs(&self, copies: &mut Vec<CopyRef>, chunks: &mut Vec<Chunk>) {
-        for item in self.pass.iter().flat_map(|pass| &pass.planned) {
+    pub fn add_needs(&self, copies: &mut Vec<CopyRef>, chunks: &mut Vec<Chunk>, state: &State) {
+        let planned = self.pass.iter().flat_map(|pass| &pass.planned);
+        // A snapshot may have truncated the copy of a row that has changed since it was planned. Its read would fail
+        // forever, and take the place of other reads.
+        for item in planned.filter(|item| item.is_current(state)) {
             match item {
                 Item::Chunks(_, parts) => chunks.extend(parts.iter().map(|(_, chunk)| chunk)),
                 Item::Parked(_, copy) | Item::DeadLetter(_, copy) => copies.push(*copy),
@@ -292,5 +295,42 @@ impl Item {
             }
         }
         state.end_transition(cx);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ids::Offset;
+    use crate::share::Message;
+
+    #[test]
+    fn copy_of_a_finished_message_is_not_read() {
+        let mut state = State::default();
+        let mut planned = VecDeque::new();
+        for offset in 0..3 {
+            let message = Message {
+                offset: Offset(offset),
+                ..Message::default()
+            };
+            let log_offset = 100 + offset;
+            planned.push_back(Item::Parked(offset, CopyRef::new(log_offset, &message)));
+            let entry = Entry::Parked(KeyHash(7 + offset), Reason::Waiting, 0, message);
+            state.apply(log_offset, entry);
+        }
+        let rewrite = Rewrite {
+            pass: Some(Pass {
+                below: 103,
+                is_draining: false,
+                cursor: None,
+                planned,
+            }),
+            ..Rewrite::default()
+        };
+        state.apply(103, Entry::Unparked(1));
+        let mut copies = Vec::new();
+        rewrite.add_needs(&mut copies, &mut Vec::new(), &state);
+        let log_offsets = Vec::from_iter(copies.iter().map(|copy| copy.log_offset));
+        assert_eq!(log_offsets, [100, 102]);
     }
 }
