@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Action, COMPLETION, COUNTS, DEAD_LETTERS, DeadLetter, Delivery, History, LAG, REDRIVES, Reply,
-    STARVATION, Status, TOMBSTONES,
+    Action, COMPLETION, COUNTS, DEAD_LETTERS, DeadLetter, Delivery, History, LAG, REDRIVES,
+    Redrive, Reply, STARVATION, Status, TOMBSTONES,
 };
 use crate::violation::{CheckResult, Violation, ensure};
 
@@ -124,8 +124,10 @@ impl History {
         let corrected = (self.corrections.iter())
             .filter(|correction| correction.reply == Reply::Applied && !self.policy.is_shadow);
         let selected = complete
-            .flat_map(|redrive| &redrive.scope)
-            .filter(|(offset, _)| !self.has_moved_on(*offset))
+            .flat_map(|redrive| {
+                let scope = redrive.scope.iter();
+                scope.filter(move |(offset, _)| !self.has_moved_on(*offset, redrive))
+            })
             .chain(corrected.map(|correction| &correction.letter))
             .map(|(offset, count)| (*offset, count + 1));
         let delivered = self
@@ -151,13 +153,13 @@ impl History {
         Ok(())
     }
 
-    /// Whether the key of a dead letter has continued in another partition, which rules out a redrive.
-    fn has_moved_on(&self, offset: u64) -> bool {
+    /// Whether the key of a dead letter may have continued in another partition, which rules out a redrive.
+    fn has_moved_on(&self, offset: u64, redrive: &Redrive) -> bool {
         let message = self.messages.get(&offset);
         let key = message.and_then(|message| message.content.key.as_ref());
         self.policy.continues
             && !self.policy.is_shadow
-            && key.is_some_and(|key| self.moved_keys.contains(key))
+            && key.is_some_and(|key| redrive.moved_keys.contains(key))
     }
 
     fn check_lag(&self) -> CheckResult {

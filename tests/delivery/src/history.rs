@@ -243,6 +243,9 @@ pub struct Redrive {
     pub start_us: u64,
     /// The source offset and the redrive count of each selected dead letter.
     pub scope: BTreeSet<(u64, u32)>,
+    /// The keys that a cutover has moved to another partition, according to a partitioner that was a candidate at some time
+    /// since the redrive was created.
+    pub moved_keys: BTreeSet<String>,
     /// Whether the broker reported that it processed the whole scope.
     pub is_complete: bool,
 }
@@ -307,8 +310,6 @@ pub struct History {
     pub gaps: BTreeSet<u64>,
     /// The offsets of the messages that delete their key, except for aborted ones.
     pub tombstones: BTreeSet<u64>,
-    /// The keys that a cutover has moved to another partition.
-    pub moved_keys: BTreeSet<String>,
     /// The deliveries. Those in lost responses may be missing.
     pub deliveries: Vec<Delivery>,
     /// The dead letters.

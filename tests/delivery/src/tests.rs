@@ -72,6 +72,7 @@ fn valid() -> History {
             start_us: at(25).start_us,
             scope: [(0, 0)].into(),
             is_complete: true,
+            ..Redrive::default()
         }],
         statuses: vec![
             Status {

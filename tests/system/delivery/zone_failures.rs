@@ -347,6 +347,7 @@ impl Workload {
                         .map(|letter| (letter.message.offset, letter.message.redrives))
                         .collect(),
                     is_complete: redrive["state"] == "completed",
+                    ..Redrive::default()
                 });
             }
             // An HTTP delivery has no redrive count.

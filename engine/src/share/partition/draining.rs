@@ -27,6 +27,7 @@ use super::failures::listed_key;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
 use crate::ids::{Offset, PartitionId, PartitionIndex};
+use crate::metadata::placement::KeyRule;
 use crate::mutations::{Rule, holds};
 use crate::share::{
     CallResponse, CallResult, CallToken, Contract, KeyQuery, PausedKey, ShareAction, ShareCall,
@@ -138,15 +139,21 @@ impl Draining {
         self.checked_through.is_some()
     }
 
-    /// Whether a cutover has moved `key` out of this partition, or may have moved any key if it is `None`.
+    /// Whether a cutover may have moved `key` out of this partition, or any key if it is `None`. Every candidate partitioner
+    /// counts, because a later publish can narrow the candidates to any of them.
     pub fn has_moved(&self, key: Option<&[u8]>, cx: &ShareContext) -> bool {
         let topic = cx.image.topic(cx.subscription.source);
         let grown = topic.filter(|topic| topic.slot_map.is_some());
-        grown
-            .and_then(|topic| topic.key_routing())
-            .is_some_and(|routing| {
-                key.is_none_or(|key| routing.table.partition_of(key) != self.log.partition.get())
-            })
+        let Some(routing) = grown.and_then(|topic| topic.key_routing()) else {
+            return false;
+        };
+        let own = self.log.partition.get();
+        key.is_none_or(|key| match routing.rule {
+            KeyRule::Hashes { candidates, .. } => candidates
+                .iter()
+                .any(|hash| hash.of(key) % routing.table.partitions() != own),
+            KeyRule::Table | KeyRule::Unchecked => routing.table.partition_of(key) != own,
+        })
     }
 
     /// Whether no source has an unfinished message that precedes this partition.

@@ -184,6 +184,12 @@ impl World {
             }
             _ => None,
         };
+        if matches!(
+            record,
+            MetadataRecord::TopicChanged { .. } | MetadataRecord::SlotsMoved(_)
+        ) {
+            self.record_moved_keys();
+        }
         let applied = self.consensus.commit(record);
         if applied && let Some((moved, replica)) = moved {
             self.trace.cover("move between cores");

@@ -405,10 +405,11 @@ fn finished_key_is_not_redriven_after_it_has_moved() {
 
     world.start_redrive();
     (0..8).for_each(|_| world.sleep(100));
-    let partitions = 2.try_into().unwrap();
-    let keys = (0..).zip(b"abcdefgh");
-    let kept = keys.filter(|(_, key)| corelog_batch::partition_for_key(&[**key], partitions) == 0);
-    let kept = Vec::from_iter(kept.map(|(offset, _)| offset));
-    assert!((1..8).contains(&kept.len()));
-    assert_eq!(world.drain(Outcome::Ack), kept);
+    // Partition 0 keeps "abce" with murmur2, "defg" with crc32, and "aceg" with fnv1a.
+    assert_eq!(world.drain(Outcome::Ack), [4]);
+
+    world.narrow_to(corelog_batch::KeyHash::Crc32);
+    world.start_redrive();
+    (0..8).for_each(|_| world.sleep(100));
+    assert_eq!(world.drain(Outcome::Ack), [3, 5, 6]);
 }

@@ -303,6 +303,13 @@ impl World {
         }
     }
 
+    /// Makes `hash` the only candidate partitioner of the source topic.
+    pub fn narrow_to(&mut self, hash: corelog_batch::KeyHash) {
+        let source = self.image.topic(self.subscription.source).unwrap();
+        let record = source.narrowing(crate::partitioner::KeyHashes::only(hash));
+        self.image.apply(&record).unwrap();
+    }
+
     /// Replays these batches of the retry log.
     pub fn load(&self, indexes: Range<usize>) -> Result<SharePartition, String> {
         self.replay(indexes).map(|(partition, _)| partition)

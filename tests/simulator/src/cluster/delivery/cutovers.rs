@@ -221,19 +221,29 @@ impl World {
         Ok(())
     }
 
-    /// Adds the keys that have left each source partition to its histories.
-    pub(super) fn record_moved_keys(&mut self) {
+    /// Adds the keys that may have left each source partition to its redrives. Must precede each change of the candidate
+    /// partitioners.
+    pub(in crate::cluster) fn record_moved_keys(&mut self) {
         let topic = self.topic_named(SOURCE_TOPIC);
         let grown = topic.filter(|topic| topic.slot_map.is_some());
         let Some(routing) = grown.and_then(|topic| topic.key_routing()) else {
             return;
         };
+        let mut tables = vec![(*routing.table).clone()];
+        if let Some(candidates) = grown.and_then(|topic| topic.checked_hashes()) {
+            let with_hash = |hash| (*routing.table).clone().with_hash(hash);
+            tables.extend(candidates.iter().map(with_hash));
+        }
         for (log, observed) in &mut self.shares.logs {
             let messages = observed.history.messages.values();
-            let keys = messages.filter_map(|message| message.content.key.clone());
-            let moved =
-                keys.filter(|key| routing.table.partition_of(key.as_bytes()) != log.partition.0);
-            observed.history.moved_keys = moved.collect();
+            let keys = messages.filter_map(|message| message.content.key.as_ref());
+            let moved = keys.filter(|key| {
+                let mut tables = tables.iter();
+                tables.any(|table| table.partition_of(key.as_bytes()) != log.partition.0)
+            });
+            for redrive in &mut observed.history.redrives {
+                redrive.moved_keys.extend(moved.clone().cloned());
+            }
         }
     }
 

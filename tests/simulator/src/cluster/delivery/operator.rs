@@ -467,7 +467,7 @@ impl World {
                 scope: selected
                     .map(|(_, letter)| (letter.message.offset, letter.message.redrives))
                     .collect(),
-                is_complete: false,
+                ..Redrive::default()
             };
             // A shadow run delivers the values that the dead letters have.
             let corrections = origin.history.corrections.clone();
