@@ -118,9 +118,9 @@ pub struct Recovered {
     pub producers_snapshot: Option<Bytes>,
     /// The offset at which `producers_snapshot` was taken.
     pub snapshot_offset: Offset,
-    /// The cause, if the snapshot was lost. In that case `producers_snapshot` is `None` and
-    /// `snapshot_offset` is the base offset of the oldest retained segment.
-    pub snapshot_lost: Option<Corruption>,
+    /// The cause, if the snapshot was lost or could not be read. In that case `producers_snapshot`
+    /// is `None` and `snapshot_offset` is the base offset of the oldest retained segment.
+    pub snapshot_lost: Option<LogError>,
     /// Bytes read above the checkpoint.
     pub scanned_bytes: u64,
     /// Bytes of a torn or stale tail that were truncated.

@@ -9,7 +9,7 @@ use super::sender::Sender;
 use super::{PartitionEvent, Replica, Role, rejection_of};
 use crate::context::{Context, Environment};
 use crate::drive::DriveState;
-use crate::ids::IncarnationId;
+use crate::ids::{IncarnationId, Offset};
 use crate::log::{BatchChunks, LogError, LogPhase, LogProgress, ReadId, Recovered};
 use crate::rejection::Rejection;
 use crate::report::Report;
@@ -136,6 +136,17 @@ impl Replica {
         let is_known = |creator| creator != IncarnationId::ZERO;
         is_known(log.creator())
             && creator.is_some_and(|creator| is_known(creator) && creator != log.creator())
+    }
+
+    /// The cause, if recovery has lost a part of the deduplication window that other replicas have. Only the producer
+    /// snapshot has the messages of deleted segments. As a leader, this replica would store them again, and make its
+    /// followers forget them.
+    pub(super) fn lost_window(&self, recovered: &Recovered, env: &Environment) -> Option<LogError> {
+        recovered.snapshot_lost.clone().filter(|_| {
+            self.store.deduplication_window_ms > 0
+                && recovered.snapshot_offset > Offset::ZERO
+                && (self.store.metadata(env)).has_voter_besides(env.settings.broker)
+        })
     }
 
     /// Whether the log is corrupt and other replicas have its data. An I/O error does not qualify,

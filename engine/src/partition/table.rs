@@ -560,9 +560,13 @@ impl Partitions {
         }
         match progress {
             LogProgress::Recovered(recovered) => {
+                cx.scheduler.schedule_poll(id);
+                if let Some(cause) = replica.lost_window(&recovered, cx.env) {
+                    // The log reports the error next, which then counts as a failed recovery.
+                    return replica.store.log.reject_rebuild(cause);
+                }
                 self.failed_logs.drop_saved(id);
                 self.recovering.remove(&id);
-                cx.scheduler.schedule_poll(id);
                 match replica.store.finish_recovery(&recovered) {
                     Ok(()) if replica.has_creator_mismatch(cx.env) => self.discard_lost(id, cx),
                     Ok(()) => replica.start(&recovered, cx),

@@ -342,6 +342,12 @@ impl Log {
         self.fail(LogError::Unsupported(cause));
     }
 
+    /// Fails the log with [`super::Recovered::snapshot_lost`], because the owner needs state that the
+    /// retained segments lack.
+    pub fn reject_rebuild(&mut self, cause: LogError) {
+        self.fail(cause);
+    }
+
     /// Fails the log as corrupt. Used when a request would truncate committed records.
     pub fn mark_corrupt(&mut self, offset: Offset, reason: &str) {
         let base = self.store.segments.containing(offset).unwrap_or_default();

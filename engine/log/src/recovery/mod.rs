@@ -115,7 +115,8 @@ impl Recovery {
     ) -> Outcome {
         let reply = match (task, result) {
             (RecoveryTask::ReadSnapshot, Err(error)) => {
-                return self.start_rebuild(format!("{error}"), store, queue);
+                self.rebuild = Some(ProducerRebuild::new(error, store));
+                return self.read_batches(store, queue);
             }
             (RecoveryTask::ReadState, Err(error)) if error.is_missing_file() => {
                 return corrupt_state("state file is missing", store);
@@ -380,7 +381,9 @@ impl Recovery {
         store: &mut Store,
         queue: &mut dyn DiskQueue,
     ) -> Outcome {
-        self.rebuild = Some(ProducerRebuild::new(reason, store));
+        let file = LogFile::Producers(store.state.latest().checkpoint.offset);
+        let cause = LogError::Corruption(store.io.corruption(file, 0, reason));
+        self.rebuild = Some(ProducerRebuild::new(cause, store));
         self.read_batches(store, queue)
     }
 

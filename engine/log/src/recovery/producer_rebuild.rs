@@ -1,8 +1,8 @@
 //! Rebuilds the producer table after its snapshot is lost, by reading from the oldest retained
 //! segment to the checkpoint. The normal recovery scan continues from there.
 //!
-//! The result differs from the lost table in two ways: producers whose batches were all deleted by
-//! retention are unknown, and append times are overestimated. The rebuild does not modify the log;
+//! The result differs from the lost table in two ways: the producers and message ids that only
+//! deleted batches had are unknown, and append times are overestimated. The rebuild does not modify the log;
 //! the next checkpoint writes a new snapshot. It reads one chunk at a time and takes time
 //! proportional to the log size. If a segment is also corrupt, the table cannot be recovered and
 //! the log fails.
@@ -10,8 +10,6 @@
 use alloc::format;
 use alloc::string::String;
 
-use corelog_base::corruption::Corruption;
-use corelog_base::disk::LogFile;
 use corelog_base::ids::Offset;
 use corelog_base::limits::SCAN_READ_BYTES;
 use corelog_batch::BatchHeader;
@@ -20,7 +18,7 @@ use super::RecoveryTask;
 use crate::DiskQueue;
 use crate::batch_check::BatchCheck;
 use crate::cursor::{Chunk, Cursor};
-use crate::progress::LogResult;
+use crate::progress::{LogError, LogResult};
 use crate::store::Store;
 use crate::task::Task;
 
@@ -28,7 +26,7 @@ use crate::task::Task;
 #[derive(Debug)]
 pub(super) struct ProducerRebuild {
     /// The reason why the snapshot is unusable.
-    cause: Corruption,
+    cause: LogError,
     /// The offset at which the rebuild started.
     from: Offset,
     cursor: Cursor,
@@ -37,13 +35,12 @@ pub(super) struct ProducerRebuild {
 }
 
 impl ProducerRebuild {
-    /// `reason` describes how the snapshot was lost.
-    pub fn new(reason: String, store: &Store) -> Self {
+    /// `cause` describes how the snapshot was lost.
+    pub fn new(cause: LogError, store: &Store) -> Self {
         let checkpoint = store.state.latest().checkpoint;
         let from = store.segments.first_base().unwrap_or(checkpoint.segment);
-        let file = LogFile::Producers(checkpoint.offset);
         Self {
-            cause: store.io.corruption(file, 0, reason),
+            cause,
             from,
             cursor: Cursor::start_of(from),
             length: SCAN_READ_BYTES,
@@ -71,8 +68,8 @@ impl ProducerRebuild {
         let next_segment = store.segments.after(self.cursor.base);
         let end = next_segment.map_or(checkpoint, |next| next.min(checkpoint));
         let corrupt = |at, reason: String| {
-            let snapshot = self.cause.file;
-            let reason = format!("{reason}; producer snapshot {snapshot} is also unusable");
+            let cause = &self.cause;
+            let reason = format!("{reason}; the producer snapshot is also unusable: {cause}");
             Err(store.io.corrupt_batch(at, reason))
         };
         self.length = SCAN_READ_BYTES;
@@ -100,7 +97,7 @@ impl ProducerRebuild {
     }
 
     /// Returns the offset at which the rebuild started, and its cause.
-    pub fn finish(self) -> (Offset, Corruption) {
+    pub fn finish(self) -> (Offset, LogError) {
         (self.from, self.cause)
     }
 }

@@ -234,7 +234,10 @@ fn corrupt_or_missing_snapshot_is_rebuilt_from_log() {
         let recovered = harness.recovered();
         assert!(recovered.clean);
         assert_eq!(recovered.producers_snapshot, None);
-        assert_eq!(recovered.snapshot_lost.unwrap().file.file, file);
+        assert!(matches!(
+            &recovered.snapshot_lost,
+            Some(LogError::Corruption(cause)) if cause.file.file == file
+        ));
         assert_eq!(recovered.snapshot_offset, Offset(0));
         let scanned = harness.scanned.iter().map(|header| header.base_offset);
         assert!(scanned.eq(0..12));

@@ -5,9 +5,12 @@ use corelog_engine::disk::LogFile;
 use corelog_engine::ids::{BrokerId, Offset};
 
 use super::Scenario;
+use crate::cluster::clients::SCENARIO_CLIENT;
 use crate::cluster::log_inspection::StoredBatch;
+use crate::cluster::objects::configured;
 use crate::cluster::plan::Plan;
 use crate::cluster::world::World;
+use crate::features::{Feature, Features};
 use crate::violation::CheckResult;
 use crate::volume::Volume;
 
@@ -55,6 +58,13 @@ pub const SCENARIOS: &[Scenario] = &[
         plan: large_segments,
         run: segment_is_lost,
     },
+    Scenario {
+        name: "deduplication-window-is-lost",
+        description: "a replica loses the only file with the ids of deleted messages and is replaced",
+        variants: 2,
+        plan: deduplicated,
+        run: deduplication_window_is_lost,
+    },
 ];
 
 fn large_segments() -> Plan {
@@ -84,6 +94,23 @@ fn frequent_checkpoints() -> Plan {
 fn journaled() -> Plan {
     let mut plan = Plan::fault_free();
     plan.core.journal.partitions_min = 1;
+    plan
+}
+
+fn deduplicated() -> Plan {
+    let mut plan = frequent_checkpoints();
+    let settings = &mut plan.topics[0].settings;
+    let configs = [
+        ("corelog.order", "key"),
+        ("corelog.partitioner", "murmur2"),
+        ("corelog.deduplication.window.ms", "604800000"),
+    ];
+    *settings = configured(settings, &configs);
+    settings.segment_bytes = 2 << 10;
+    plan.features = Features::of(&[Feature::Deduplication]);
+    plan.messages.keys = 6;
+    plan.messages.repeated_one_in = 2;
+    plan.batches_per_publish = &[1];
     plan
 }
 
@@ -354,4 +381,35 @@ fn segment_is_lost(world: &mut World, variant: u64) -> CheckResult {
         log_id(world) != damaged && world.is_in_sync(follower)
     })?;
     world.move_leader(follower)
+}
+
+/// The leader (variant 0) or a follower restarts without its producer snapshot, after all segments were deleted.
+fn deduplication_window_is_lost(world: &mut World, variant: u64) -> CheckResult {
+    let partition = world.first_partition();
+    world.publish_batches(20)?;
+    let voters = world.voters()?;
+    let damaged = voters[variant as usize];
+    world.await_in_sync(&voters)?;
+    world.delete_records(SCENARIO_CLIENT, partition, world.committed_end());
+    world.run_until("the first segment is deleted", |world| {
+        first_segment_bytes(world, damaged) == 0
+    })?;
+    world.run_for_ms(3_000)?;
+    let remembered = |world: &World| {
+        let replica = world.broker(damaged).replica(partition);
+        replica.map_or(0, |(_, replica, _)| replica.producers().recent().len())
+    };
+    let expected = remembered(world);
+    world.expect(expected > 0, "the window has messages")?;
+    world.kill(damaged);
+    let volume = disk(world, damaged);
+    volume.corrupted.insert(partition);
+    let directory = volume.directories.get_mut(&partition);
+    let directory = directory.expect("the log exists");
+    directory.remove_files(|file| matches!(file, LogFile::Producers(_)));
+    world.run_until("the replica has the whole window again", |world| {
+        remembered(world) == expected && world.is_in_sync(damaged)
+    })?;
+    world.move_leader(damaged)?;
+    world.publish_batches(20)
 }
