@@ -17,7 +17,7 @@ use super::state::State;
 use super::window::Origin;
 use crate::ids::PartitionId;
 use crate::metadata::Isolation;
-use crate::share::{CallResult, CallToken, ShareContext};
+use crate::share::{CallResult, CallToken, ShareContext, SubscriptionKind};
 use crate::time::Monotonic;
 
 const READ_BYTES_MIN: usize = 4 << 10;
@@ -214,9 +214,12 @@ impl Buffers {
             _ => None,
         };
 
-        let first_run = window
-            .first_unparked()
-            .map_or(state.progress.frontier, |(first, _)| first);
+        // Other kinds never advance the frontier. What they kept above it would hold its payloads forever.
+        let unread = match cx.subscription.kind {
+            SubscriptionKind::Share => state.progress.frontier,
+            SubscriptionKind::Shadow | SubscriptionKind::Consumer => u64::MAX,
+        };
+        let first_run = window.first_unparked().map_or(unread, |(first, _)| first);
         source.release_below(
             [needs.spilled, ready]
                 .into_iter()

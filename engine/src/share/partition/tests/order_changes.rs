@@ -192,3 +192,28 @@ fn paused_key_stops_new_messages_once_the_partition_is_ordered() {
     world.skip("a").unwrap();
     world.expect([1]);
 }
+
+#[test]
+fn shadow_run_holds_no_payload_of_the_records_read_for_a_change() {
+    let mut world = World::new(Contract::DeadLetter);
+    world.publish("a");
+    world.drain(reject());
+    assert_eq!(world.dead_offsets(), [0]);
+    world.subscription.kind = SubscriptionKind::Shadow;
+    world.publish("b");
+    world.start_redrive();
+    world.sleep(1_000);
+    world.expect([0]);
+
+    // The new leader reads the source from offset 0 while it waits for the copy.
+    world.set_contract(Contract::PauseKey);
+    world.fail_over();
+    world.advance_clock(2 * LEASE_MS);
+    world.availability();
+    world.run();
+    let response = world.handle(ShareAction::FindHeld(vec![(Offset(1), Offset(2))]));
+    assert!(
+        matches!(&response, Ok(ShareResponse::FindHeld(held)) if *held == [false]),
+        "{response:?}"
+    );
+}
