@@ -87,7 +87,9 @@ final class SecurityCases {
         try (Admin denied = admin(user()); var producer = producer(user("enable.idempotence=false"));
                 var transactional = producer(user("transactional.id=a-id")); var share = shareConsumer(user("group.id=a-group"))) {
             calls.put("listTopics", () -> denied.listTopics().names());
-            calls.put("describeTopics", () -> denied.describeTopics(topics, new DescribeTopicsOptions().includeAuthorizedOperations(true)));
+            // The rest of the description has the leader, which the controller may have moved by now to balance the brokers.
+            calls.put("describeTopics", () -> denied.describeTopics(topics, new DescribeTopicsOptions().includeAuthorizedOperations(true))
+                    .allTopicNames().get().get(partition.topic()).authorizedOperations());
             calls.put("createTopics", () -> denied.createTopics(List.of(new NewTopic("a-new", 1, (short) 3))));
             calls.put("deleteTopics", () -> denied.deleteTopics(topics));
             calls.put("createPartitions", () -> denied.createPartitions(Map.of(partition.topic(), NewPartitions.increaseTo(2))));
