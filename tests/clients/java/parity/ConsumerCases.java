@@ -236,7 +236,12 @@ final class ConsumerCases {
         try (var first = joined("-static", instance); var twin = member("-static", instance)) {
             twin.subscribe(List.of(name));
             check("second member with an instance id", () -> values(twin, 4));
-            check("commitSync of the first", () -> first.commitSync(offset(filled, 1)));
+            Object commit = Transcript.outcome(() -> {
+                first.commitSync(offset(filled, 1));
+                return "ok";
+            });
+            // The exception depends on whether the client's heartbeat learns of the fencing before its commit does.
+            check("commitSync of the first", () -> commit.equals("CommitFailedException") ? "FencedInstanceIdException" : commit);
         }
         check("static member after close", () -> admin.describeConsumerGroups(List.of(group)).all().get().get(group).members().size());
         for (String removed : List.of("missing", "one")) {
