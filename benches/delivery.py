@@ -22,6 +22,7 @@ import time
 sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
 
 import kafka
+import plot
 import queue_plot
 import queues
 from fixtures import Corelog
@@ -150,7 +151,7 @@ def compare():
     print(queues.table(results))
     if ARGUMENTS.plots:
         ARGUMENTS.plots.mkdir(parents=True, exist_ok=True)
-        queue_plot.save(queues.panels(results), ARGUMENTS.plots / "work-queues.json")
+        plot.save(queues.panels(results), ARGUMENTS.plots / "work-queues.json", queue_plot.__file__)
     if any(counts["lost"] or counts["out_of_order"] for trials in results["corelog"].values() for _, counts in trials):
         missed.append("corelog lost or reordered messages")
 

@@ -30,6 +30,7 @@ import unittest.mock
 
 sys.path.append(str(pathlib.Path(__file__).resolve().parent / "peers"))
 
+import plot
 import timeline
 from fixtures import Corelog, durable_write_p99_us
 from processes import ROOT, emit, progress, run
@@ -158,7 +159,7 @@ def save_plot(name):
     if (name, CONTROL) in RESULTS:
         series["control_ack_ms"] = timeline.ack_series(RESULTS[name, CONTROL][-1])
     ARGUMENTS.plots.mkdir(parents=True, exist_ok=True)
-    timeline.save(series, ARGUMENTS.plots / f"{name}.json")
+    plot.save(series, ARGUMENTS.plots / f"{name}.json", timeline.__file__)
 
 
 def print_targets():

@@ -7,7 +7,6 @@
 import collections
 import contextlib
 import itertools
-import json
 import pathlib
 import re
 import sys
@@ -104,12 +103,6 @@ def draw(run):
     device.set(xlabel="seconds", ylim=(0, None))
     figure.suptitle(run["title"], x=0.01, ha="left")
     return figure
-
-
-def save(run, path):
-    """Writes the series to `path`, and their plot beside it."""
-    path.write_text(json.dumps(run))
-    plot.render(path, __file__)
 
 
 if __name__ == "__main__":

@@ -30,6 +30,12 @@ def render(path, script=__file__):
     run(ENVIRONMENT / "bin/python", "-B", script, path)
 
 
+def save(results, path, script):
+    """Writes `results` to `path`, and lets `script` draw them beside it."""
+    path.write_text(json.dumps(results))
+    render(path, script)
+
+
 def draw(results):
     from matplotlib.figure import Figure
     from matplotlib.patches import Patch

@@ -4,8 +4,6 @@
     benches/peers/queue_plot.py FILE.json    # draws FILE.svg again
 """
 
-import json
-
 import plot
 
 
@@ -24,12 +22,6 @@ def draw(panels):
         axes.set_title(title, loc="left", fontsize=11)
         axes.spines[["top", "right", "bottom"]].set_visible(False)
     return figure
-
-
-def save(panels, path):
-    """Writes the panels to `path`, and their plot beside it."""
-    path.write_text(json.dumps(panels))
-    plot.render(path, __file__)
 
 
 if __name__ == "__main__":
