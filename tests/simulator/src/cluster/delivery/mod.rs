@@ -13,7 +13,7 @@ mod workers;
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use corelog_engine::ids::{PartitionId, TopicId};
+use corelog_engine::ids::{Offset, PartitionId, TopicId};
 use corelog_engine::request::{Fetched, Request, RequestId, RequestResult, Response};
 use corelog_engine::share::{PausedKey, RedriveId, ShareAction, ShareStatus};
 
@@ -54,6 +54,8 @@ struct Observed {
     status: ShareStatus,
     /// The latest list of paused keys.
     paused: Vec<PausedKey>,
+    /// The offset from which the operator lists paused keys next.
+    next_page: Offset,
 }
 
 /// The observations of all share groups.

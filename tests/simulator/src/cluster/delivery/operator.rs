@@ -30,6 +30,9 @@ const SHARED_DEAD_LETTER_TOPIC: &str = "failures.dlq";
 /// How far a core may exceed its limit, for uncommitted appends and the batches that it needs next.
 const MEMORY_EXCESS_BYTES: u64 = 64 << 10;
 
+/// The most paused keys that the operator lists with one request.
+const PAGE_KEYS_MAX: u32 = 4;
+
 impl World {
     pub(in crate::cluster) fn run_operator(&mut self, client: usize) -> CheckResult {
         let plan = self.plan.delivery.clone();
@@ -99,10 +102,11 @@ impl World {
                 Purpose::Other,
             );
             if plan.policy.strictest_order() != Order::Unordered {
+                let from = self.shares.logs[&log].next_page;
                 self.send_action(
                     client,
                     (log, route),
-                    ShareAction::ListPaused(Offset(0), 4),
+                    ShareAction::ListPaused(from, PAGE_KEYS_MAX),
                     Purpose::Other,
                 );
             }
@@ -290,6 +294,7 @@ impl World {
                     positions,
                     status,
                     paused,
+                    next_page: Offset(0),
                 },
             );
         }
@@ -517,6 +522,7 @@ impl World {
         purpose: &Purpose,
         result: &RequestResult,
     ) {
+        let is_draining = self.shares.is_draining;
         let observed = self.shares.log(pending.partition);
         let history = &mut observed.history;
         match (purpose, result) {
@@ -569,7 +575,14 @@ impl World {
                         );
                     }
                 }
-                ShareResponse::ListPaused(paused) => observed.paused.clone_from(paused),
+                ShareResponse::ListPaused(paused) => {
+                    observed.paused.clone_from(paused);
+                    // The first page may have only retries that wait for the skip of a later gap.
+                    observed.next_page = match paused.get(PAGE_KEYS_MAX as usize - 1) {
+                        Some(last) if is_draining => Offset(last.offset.get() + 1),
+                        _ => Offset(0),
+                    };
+                }
                 ShareResponse::DescribeShare(status) => self.record_status(pending, span, status),
                 _ => {}
             },
