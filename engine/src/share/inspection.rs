@@ -154,4 +154,7 @@ pub struct Blocker {
     /// Whether a skip would give it up now.
     #[n(2)]
     pub is_skippable: bool,
+    /// Whether its dead letter has yet to be published.
+    #[n(3)]
+    pub is_in_outbox: bool,
 }

@@ -324,7 +324,8 @@ fn behind_message(blocker: Blocker, contract: Contract, evidence: &Evidence) -> 
     let mut verdict = Verdict::new(State::Blocked, detail);
     verdict.blocked_by = Some(blocker.position);
     if blocker.stage == Some(Stage::Paused) {
-        if evidence.coverage == Coverage::Retained && !evidence.has_dead_letter_of_blocker {
+        let has_dead_letter = blocker.is_in_outbox || evidence.has_dead_letter_of_blocker;
+        if evidence.coverage == Coverage::Retained && !has_dead_letter {
             verdict.add_detail("The dead-letter topic does not have that message.");
         } else {
             verdict.remedies.push(Remedy::Redrive(offset));

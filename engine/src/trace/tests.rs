@@ -176,9 +176,26 @@ fn remedies_of_a_blocked_message_name_its_blocker() {
             position: position(head),
             stage,
             is_skippable: stage.is_some(),
+            is_in_outbox: false,
         });
         let verdict = story.expect(State::Blocked, &remedies);
         assert_eq!(verdict.blocked_by, Some(position(head)));
+    }
+}
+
+#[test]
+fn blocker_can_be_redriven_while_its_dead_letter_is_in_the_outbox() {
+    let head = Offset(1);
+    for (is_in_outbox, remedies) in [(true, vec![Remedy::Redrive(head)]), (false, vec![])] {
+        let mut story = share(Contract::PauseKey, Stage::Undelivered);
+        story.evidence.coverage = Coverage::Retained;
+        story.evidence.inspection.blocker = Some(Blocker {
+            position: position(head),
+            stage: Some(Stage::Paused),
+            is_skippable: false,
+            is_in_outbox,
+        });
+        story.expect(State::Blocked, &remedies);
     }
 }
 

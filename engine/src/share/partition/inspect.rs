@@ -111,6 +111,7 @@ impl SharePartition {
                 position,
                 stage: None,
                 is_skippable: false,
+                is_in_outbox: false,
             });
         }
         let oldest = state.oldest_of(key).filter(|oldest| *oldest < offset)?;
@@ -123,6 +124,7 @@ impl SharePartition {
             Stage::Retrying(_) | Stage::Paused | Stage::Expired => true,
             _ => false,
         };
+        let mut in_outbox = state.dead_letters.copies_of(oldest..oldest + 1);
         Some(Blocker {
             position: SourcePosition {
                 partition: self.source.partition,
@@ -130,6 +132,7 @@ impl SharePartition {
             },
             stage: Some(stage),
             is_skippable,
+            is_in_outbox: in_outbox.next().is_some(),
         })
     }
 }
