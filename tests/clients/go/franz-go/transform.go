@@ -41,8 +41,13 @@ func (franz) Transform(brokers []string, source, destination, name string) error
 	}
 	for {
 		fetches := session.PollRecords(ctx, 10)
-		if err := fetches.Err(); err != nil {
-			return err
+		for _, failure := range fetches.Errors() {
+			if !isRejoining(failure.Err) {
+				return failure.Err
+			}
+		}
+		if fetches.NumRecords() == 0 {
+			continue
 		}
 		if err := session.Begin(); err != nil {
 			return err
