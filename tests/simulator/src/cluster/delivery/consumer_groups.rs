@@ -224,10 +224,15 @@ impl World {
         Ok(Some(member))
     }
 
-    fn leader_epochs(&self) -> Vec<LeaderEpoch> {
-        let partitions = self.consensus.image.partitions();
-        partitions
-            .map(|(_, partition)| partition.leader_epoch)
+    /// The epochs that the controller and the running cores know. For a coordinator with older metadata, a leader changes later.
+    fn leader_epochs(&self) -> BTreeSet<(PartitionId, LeaderEpoch)> {
+        let brokers = self.brokers.iter();
+        let cores = brokers.flat_map(|broker| broker.running_cores());
+        let of_cores = cores.flat_map(|core| core.state.image().partitions());
+        let of_controller = self.consensus.image.partitions();
+        of_controller
+            .chain(of_cores)
+            .map(|(id, partition)| (id, partition.leader_epoch))
             .collect()
     }
 
