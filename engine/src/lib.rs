@@ -14,7 +14,7 @@ extern crate std;
 
 pub use corelog_base::{
     admission, corruption, disk, drive, encoding, fairness, ids, invariants, limits, mutations,
-    partitioner, rejection, time,
+    partitioner, rejection, shell, time,
 };
 use corelog_base::{pacer, partition_map};
 pub use corelog_log as log;

@@ -20,5 +20,6 @@ pub mod pacer;
 pub mod partition_map;
 pub mod partitioner;
 pub mod rejection;
+pub mod shell;
 pub mod tenant;
 pub mod time;

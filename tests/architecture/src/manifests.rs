@@ -36,7 +36,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "corelog-control",
         &["corelog-base", "corelog-metadata", "corelog-engine"],
     ),
-    ("corelog-tuning", &[]),
+    ("corelog-tuning", &["corelog-base"]),
     ("corelog-analysis", &["corelog-tuning"]),
     ("corelog-runtime", &["corelog-base"]),
     ("corelog-store", &[]),
@@ -108,7 +108,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     // The tools and the load generators do not link the broker, so a change to it does not rebuild them.
     ("corelog-tools", &["corelog-client"]),
-    ("corelog-cluster", &["corelog-client", "corelog-tools"]),
+    (
+        "corelog-cluster",
+        &["corelog-base", "corelog-client", "corelog-tools"],
+    ),
     (
         "corelog-canary",
         &["corelog-tuning", "corelog-client", "corelog-tools"],
@@ -139,6 +142,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "corelog-cli",
         &[
             "corelog-api",
+            "corelog-base",
             "corelog-net",
             "corelog-tuning",
             "corelog-client",

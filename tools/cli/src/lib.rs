@@ -19,3 +19,5 @@ pub mod stderr;
 mod suggestions;
 pub mod table;
 pub mod units;
+
+pub use corelog_base::shell;
