@@ -158,6 +158,15 @@ impl SpaceReport {
         }
     }
 
+    /// Whether the volume is low, or as close to that as the low threshold is to the full one.
+    pub fn is_nearly_low(&self) -> bool {
+        let DiskThresholds {
+            low_free_bytes,
+            full_free_bytes,
+        } = self.thresholds;
+        self.spare_bytes() <= low_free_bytes.saturating_sub(full_free_bytes)
+    }
+
     /// The bytes that a full volume must free to reach the low threshold. Zero unless it is full.
     pub fn excess_bytes(&self) -> u64 {
         match self.level {

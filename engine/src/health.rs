@@ -530,6 +530,16 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
+    /// The drives for which [`SpaceReport::is_nearly_low`] holds.
+    pub fn nearly_low_drives(&self) -> impl Iterator<Item = (BrokerId, DriveIndex)> {
+        self.drives.iter().flat_map(|(broker, drives)| {
+            let indexed = DriveIndex::all(drives.len()).zip(drives);
+            let short =
+                indexed.filter(|(_, drive)| drive.space.is_some_and(|space| space.is_nearly_low()));
+            short.map(|(index, _)| (*broker, index))
+        })
+    }
+
     /// The drives of a broker. Empty if they are unknown.
     pub fn drives_of(&self, broker: BrokerId) -> &[DriveHealth] {
         self.drives.get(&broker).map_or(&[], Vec::as_slice)

@@ -103,6 +103,8 @@ pub struct StoreSettings {
     pub page_segments: usize,
     /// Minimum growth of a log of the catalog between snapshots, in bytes.
     pub snapshot_bytes: u64,
+    /// Whether the store is a local directory, so that its objects may fill a drive of the broker.
+    pub is_on_drive: bool,
 }
 
 impl Default for StoreSettings {
@@ -114,6 +116,7 @@ impl Default for StoreSettings {
             block_bytes: 4 << 20,
             page_segments: 256,
             snapshot_bytes: 8 << 20,
+            is_on_drive: false,
         }
     }
 }

@@ -6,6 +6,7 @@
 
 pub mod auth;
 pub mod endpoint;
+pub mod holds;
 pub mod http;
 pub mod kafka;
 pub mod operations;

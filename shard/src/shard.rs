@@ -566,7 +566,7 @@ impl Shard {
             ToCore::Quota(update) => self.quotas.update(update, |event| self.step(event)),
             ToCore::Tls(state) => self.context.tls.update(state),
             ToCore::ClusterView(view) => {
-                self.context.state.borrow_mut().yield_copies(&view);
+                self.context.state.borrow_mut().follow_cluster_view(&view);
                 *self.cluster_view.borrow_mut() = (view, clock::monotonic())
             }
             ToCore::Stop(ack) => {

@@ -9,6 +9,7 @@ mod init;
 mod latency;
 mod rebalance;
 mod recovery;
+mod upgrade;
 mod wait;
 
 use std::time::Duration;
@@ -49,7 +50,7 @@ pub enum ClusterCommand {
     #[command(subcommand)]
     Drive(drive::DriveCommand),
     /// Enable the features of the version that all brokers run. The upgrade can then no longer be rolled back.
-    FinalizeUpgrade(ConnectionArguments),
+    FinalizeUpgrade(upgrade::FinalizeArguments),
     /// Remove all pins, and move replicas until the brokers of each zone and pool are even.
     /// The rebalance continues if the command is interrupted.
     Rebalance(rebalance::RebalanceArguments),
@@ -237,7 +238,7 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
             let printed = output.result(&status, |status| {
                 format_status(status)
                     + &drive::format_forecasts(status)
-                    + &config::upgrade_notice(status).unwrap_or_default()
+                    + &upgrade::upgrade_notice(status).unwrap_or_default()
             });
             match status.controller_id {
                 Some(_) => printed,
@@ -249,7 +250,7 @@ pub fn run(command: &ClusterCommand, output: &Output) -> Result<(), Failure> {
         ClusterCommand::Init(arguments) => init::run(arguments, output),
         ClusterCommand::Config(command) => config::run(command, output),
         ClusterCommand::Drive(command) => drive::run(command, output),
-        ClusterCommand::FinalizeUpgrade(connection) => config::finalize_upgrade(connection, output),
+        ClusterCommand::FinalizeUpgrade(arguments) => upgrade::finalize(arguments, output),
         ClusterCommand::Health(connection) => health::check(connection, output),
         ClusterCommand::Latency(arguments) => latency::run(arguments, output),
         ClusterCommand::Wait(arguments) => wait::wait(arguments, output),

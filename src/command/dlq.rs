@@ -1,4 +1,6 @@
-//! `dlq`: lists, shows and redrives the dead letters of a group.
+//! `dlq`: lists, shows, redrives and discards the dead letters of a group.
+
+mod discard;
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -58,6 +60,8 @@ pub enum DlqCommand {
     Redrive(RedriveArguments),
     /// Deliver one dead letter again with another payload. It keeps its id, key and headers.
     Correct(CorrectArguments),
+    /// Give dead letters up, so that their keys resume and retention can delete them.
+    Discard(discard::DiscardArguments),
     /// Show the progress of redrives.
     Status(StatusArguments),
     /// Pause a redrive.
@@ -258,6 +262,7 @@ pub fn run(command: &DlqCommand, output: &Output) -> Result<(), Failure> {
         DlqCommand::Show(arguments) => show(arguments, output),
         DlqCommand::Redrive(arguments) => redrive(arguments, output),
         DlqCommand::Correct(arguments) => correct(arguments, output),
+        DlqCommand::Discard(arguments) => discard::run(arguments, output),
         DlqCommand::Status(arguments) => status(arguments, output),
         DlqCommand::Pause(arguments) => control(arguments, operations::pause_redrive, output),
         DlqCommand::Resume(arguments) => control(arguments, operations::resume_redrive, output),
@@ -324,7 +329,7 @@ fn dead_letter_table(entries: &[Entry]) -> Table {
             cell(key_text(entry)),
             cell(entry.attempts),
             time_cell(entry.failed_ms),
-            optional_cell(entry.redriven),
+            optional_cell(entry.status.as_ref()),
             cell(&entry.error_class),
             error_cell(&entry.error),
         ]
@@ -336,7 +341,7 @@ fn dead_letter_table(entries: &[Entry]) -> Table {
             "KEY",
             "ATTEMPTS",
             "FAILED",
-            "REDRIVEN",
+            "STATUS",
             "CLASS",
             "ERROR",
         ],
@@ -454,11 +459,11 @@ fn format_dead_letter(entry: &Entry) -> String {
     let mut add_field = |name: &str, value: &str| {
         text += &format!("  {name:10}{}\n", escape(value));
     };
-    let redriven = entry.redriven.map(|redriven| redriven.to_string());
+    let status = entry.status.as_ref().map(ToString::to_string);
     add_field("id", message.message_id.as_deref().unwrap_or_default());
     add_field("key", &key_text(entry));
     add_field("value", &value);
-    add_field("redriven", &redriven.unwrap_or_default());
+    add_field("status", &status.unwrap_or_default());
     for header in &message.headers {
         let name = bytes_text(header.name.as_deref(), header.name_base64.as_deref());
         let value = bytes_text(header.value.as_deref(), header.value_base64.as_deref());
@@ -615,7 +620,7 @@ fn wait(brokers: &AdminClient, group: &str, id: &str, output: &Output) -> Result
                 "redrive {id} was canceled; start another one for the remaining dead letters"
             )));
         }
-        if state == RedriveState::Completed {
+        if state == RedriveState::Completed || state == RedriveState::NothingRedriven {
             bar.finish_and_clear();
             let progress = &redrive.progress;
             if progress.redriven + progress.ignored + progress.deferred + progress.expired == 0 {
@@ -626,7 +631,7 @@ fn wait(brokers: &AdminClient, group: &str, id: &str, output: &Output) -> Result
             }
             if redrive.progress.redriven == 0 && redrive.progress.ignored > 0 {
                 output.note(
-                    "the ignored dead letters were already redriven, or could overtake later messages because they pause no key, as after \
+                    "the ignored dead letters were already redriven or discarded, or could overtake later messages because they pause no key, as after \
                      a skip or from before the topic was ordered; to redrive those out of order, set corelog.after_last_attempt=continue",
                 );
             }

@@ -110,6 +110,7 @@ pub use progress::{
     Recovered, TimeQuery,
 };
 pub use reader::BlockScan;
+pub use retention::RetentionBounds;
 pub use rewrite::{MERGED_OFFSETS_MAX, RewriteStatus};
 pub use salvage::{OfflineLog, Salvaged};
 pub use seal::PRODUCERS_BYTES_MAX;

@@ -17,9 +17,28 @@ use super::seal::{SEAL_FILE_BYTES, Seal};
 use super::store::Store;
 use super::task::Task;
 
-/// Advances the log start past expired and excess segments, at most to `high_watermark`.
+/// The offsets that retention must not pass.
+#[derive(Clone, Copy, Debug)]
+pub struct RetentionBounds {
+    /// No segment that ends above this offset is deleted.
+    pub deletable_end: Offset,
+    /// No segment that ends above this offset is deleted for its age.
+    pub expirable_end: Offset,
+}
+
+impl RetentionBounds {
+    /// Both limits apply to all segments below `end`.
+    pub const fn below(end: Offset) -> Self {
+        Self {
+            deletable_end: end,
+            expirable_end: end,
+        }
+    }
+}
+
+/// Advances the log start past expired and excess segments.
 pub(super) fn apply(
-    high_watermark: Offset,
+    bounds: RetentionBounds,
     is_pinned: impl Fn(Offset) -> bool,
     now: Now,
     store: &mut Store,
@@ -29,7 +48,7 @@ pub(super) fn apply(
         ms: store.settings.retention_ms,
         bytes: store.settings.retention_bytes,
     };
-    let start = find_start(limits, high_watermark, is_pinned, now, store, queue);
+    let start = find_start(limits, bounds, is_pinned, now, store, queue);
     if start > store.state.latest().start {
         store.state.advance_start(start, &mut store.status);
     }
@@ -42,10 +61,10 @@ pub(super) fn apply(
     }
 }
 
-/// The offset after the expired and excess segments below `high_watermark`, or zero if there are none.
+/// The offset after the expired and excess segments within `bounds`, or zero if there are none.
 pub(super) fn find_start(
     limits: RetentionLimits,
-    high_watermark: Offset,
+    bounds: RetentionBounds,
     is_pinned: impl Fn(Offset) -> bool,
     now: Now,
     store: &mut Store,
@@ -59,11 +78,12 @@ pub(super) fn find_start(
     let mut start = Offset::ZERO;
     for (segment, next) in segments.iter().zip(segments.iter().skip(1)) {
         let base = segment.base();
-        if next.base() > high_watermark || !segments.is_closed(base) || is_pinned(base) {
+        if next.base() > bounds.deletable_end || !segments.is_closed(base) || is_pinned(base) {
             break;
         }
         let append_ms = segment.last_append_ms();
-        if segment.bytes() > excess && !append_ms.is_some_and(is_expired) {
+        let expires = append_ms.is_some_and(is_expired) && next.base() <= bounds.expirable_end;
+        if segment.bytes() > excess && !expires {
             if limits.ms.is_some() && append_ms.is_none() {
                 read_seal(base, &mut store.io, queue);
             }

@@ -43,6 +43,7 @@ pub mod share;
 pub mod tenant;
 mod refused_topics;
 mod remote_log;
+pub mod retention;
 pub mod settings;
 mod size_limit;
 mod slot_map;

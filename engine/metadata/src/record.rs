@@ -709,6 +709,15 @@ impl MetadataRecord {
         match self {
             Self::Unsupported { level } => *level,
             Self::TopicCreated(created) if created.name == TEST_LEVEL_TOPIC => FeatureLevel::TEST,
+            Self::TopicCreated(TopicCreated { settings, .. })
+            | Self::TopicChanged { settings, .. } => settings.min_feature_level(),
+            Self::TopicRestored(restored) => restored.topic.settings.min_feature_level(),
+            Self::GroupConfigChanged(change)
+                if (change.values.iter())
+                    .any(|(name, _)| name == crate::GroupSetting::RetentionWait.name()) =>
+            {
+                FeatureLevel::V0_2
+            }
             _ => FeatureLevel::INITIAL,
         }
     }

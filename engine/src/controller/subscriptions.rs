@@ -11,14 +11,13 @@ use super::topic_changes::replication_factor;
 use super::topics::{ShortDisks, TopicDefaults, TopicRequest, find_topic, plan_topic};
 use crate::ids::{Offset, RandomId, TenantId, TopicId};
 use crate::limits::BATCH_BYTES_MAX;
+use crate::metadata::retention::DEAD_LETTER_RETENTION_MS;
 use crate::metadata::{
-    GroupConfigChange, Image, MetadataRecord, RedriveChange, Setting, SubscriptionCreated, Topic,
+    FeatureLevel, GroupConfigChange, Image, MetadataRecord, RedriveChange, Setting,
+    SubscriptionCreated, Topic,
 };
 use crate::rejection::{DetailedRejection, GroupKind, Rejection};
 use crate::share::{Redrive, RedriveId, RedriveState, Subscription, SubscriptionKind};
-
-/// The retention of a default dead-letter topic: 14 days.
-const DEAD_LETTER_RETENTION_MS: i64 = 14 * 24 * 3_600_000;
 
 /// Maximum partitions of a default dead-letter topic.
 const DEAD_LETTER_PARTITIONS_MAX: u32 = 8;
@@ -228,7 +227,7 @@ pub fn create_dead_letter_topic(
         return Ok(Vec::new());
     }
     let configs = [
-        (Setting::RetentionMs, DEAD_LETTER_RETENTION_MS),
+        (Setting::RetentionMs, DEAD_LETTER_RETENTION_MS as i64),
         (Setting::RetentionBytes, -1),
         // The topic must accept every record of the source with added headers, whatever limits the
         // source has now or later.
@@ -239,6 +238,10 @@ pub fn create_dead_letter_topic(
             source.settings.integer(Setting::MinInsyncReplicas),
         ),
     ];
+    let mut configs = Vec::from(configs.map(|(setting, value)| (setting, value.to_string())));
+    if image.feature_level() >= FeatureLevel::V0_2 {
+        configs.push((Setting::RetentionWait, true.to_string()));
+    }
     let partitions_max = DEAD_LETTER_PARTITIONS_MAX.min(defaults.config.partitions_per_topic_max);
     let request = TopicRequest {
         tenant: source.tenant.clone(),
@@ -246,8 +249,9 @@ pub fn create_dead_letter_topic(
         partitions: source.partition_count().min(partitions_max) as i32,
         replication_factor: replication_factor(source) as i16,
         configs: configs
-            .map(|(setting, value)| (setting.name().to_string(), Some(value.to_string())))
-            .into(),
+            .into_iter()
+            .map(|(setting, value)| (setting.name().to_string(), Some(value)))
+            .collect(),
         ..TopicRequest::default()
     };
     let mut defaults = defaults.clone();

@@ -21,6 +21,8 @@ pub(super) enum Caller {
     Pin(QueueId, Ticket),
     /// The leader of this compacted partition, which asks its retry logs for their cursors.
     ShareCursor(PartitionId),
+    /// The survey of the groups for which retention waits.
+    Survey(super::surveys::Question),
     /// The leader of this added partition, which asks a source for its recent messages.
     Inheritance(PartitionId),
     /// The purge of a deleted topic, which asks this partition of the catalog.

@@ -26,6 +26,7 @@ use super::producers::ProducerAdmission;
 use super::scrubber::Scrubber;
 use super::share_cursors::ShareCursors;
 use super::shares::Shares;
+use super::surveys::Surveys;
 use crate::context::{Environment, Resources};
 use crate::drive::DriveState;
 use crate::effect::{CallId, Event};
@@ -69,6 +70,7 @@ pub(super) struct Subsystems {
     scrubber: Scrubber,
     cleaner: Cleaner,
     share_cursors: ShareCursors,
+    surveys: Surveys,
     cutovers: Cutovers,
     pub journal: Journals,
     pub fetches: Fetches,
@@ -97,6 +99,7 @@ impl Subsystems {
             scrubber: Scrubber::default(),
             cleaner: Cleaner::default(),
             share_cursors: ShareCursors::default(),
+            surveys: Surveys::default(),
             cutovers: Cutovers::default(),
             journal: Journals::new(settings.journal, settings.core, env.drives.len()),
             fetches: Fetches::new(settings),
@@ -260,6 +263,7 @@ impl Subsystems {
             Caller::ShareCursor(source) => self
                 .share_cursors
                 .on_response(source, result, partitions, cx),
+            Caller::Survey(question) => self.surveys.on_response(question, result, partitions, cx),
             Caller::Inheritance(added) => {
                 if let Some(messages) = self.inheritance.on_response(added, result, cx) {
                     if let Err(rejection) = self.producers.inherit(added, messages, partitions, cx)
@@ -494,6 +498,15 @@ impl Subsystems {
             {
                 self.cutovers.start(topic, &mut self.partitions, cx);
             }
+            if let Applied::TopicCreated(id) = part
+                && let Some(subscription) = cx.env.image.subscription(*id)
+            {
+                self.surveys.on_subscribed(
+                    subscription.source,
+                    &mut self.partitions,
+                    &cx.env.image,
+                );
+            }
             if let Applied::TopicDeleted(topic) = part {
                 self.coordinators
                     .purge_topic(topic.id, &mut self.partitions, cx);
@@ -569,6 +582,8 @@ impl Subsystems {
             self.release_placed(cx);
             let idle_before_ms = self.producers.idle_before_ms(cx.env.now);
             self.partitions.maintain_replicas(idle_before_ms, cx);
+            self.deliver_events(cx);
+            self.surveys.maintain(&mut self.partitions, cx);
             self.tier.maintain(&mut self.partitions, cx);
             self.ask_about_deleted_topic(cx);
             self.catalogs.maintain(&mut self.partitions, cx);
@@ -701,6 +716,7 @@ impl Subsystems {
             scrubber,
             cleaner,
             share_cursors,
+            surveys,
             fetches,
             lookups,
             ..
@@ -751,6 +767,7 @@ impl Subsystems {
                 cleaner.advance(partitions, cx);
             }
             PartitionEvent::ShareCursorNeeded => share_cursors.query(id, partitions, cx),
+            PartitionEvent::SurveyDue => surveys.enqueue(id),
             PartitionEvent::RewriteAdvanced => cleaner.advance(partitions, cx),
             // A completed readahead may still have records that the rewrite has removed.
             PartitionEvent::Rewritten => cache.readahead.on_rewritten(id, cx.memory),

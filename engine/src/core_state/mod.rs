@@ -19,6 +19,7 @@
 //! | [`calls`] | The requests that subsystems have sent to partition leaders, by owner. |
 //! | [`crate::tier`] | Uploads, sweeps and the cache of remote reads. |
 //! | [`cleaner`] | The compaction pass in progress, and the partitions that wait for one. |
+//! | [`surveys`] | The questions to groups about the expired segments for which retention waits. |
 //! | [`scrubber`] | The position of the background check of closed segments. |
 //! | [`crate::log`]'s journal | Small appends that are durable, but not yet in their segments. |
 //!
@@ -51,6 +52,7 @@ mod scrubber;
 mod earlier_urls;
 mod share_cursors;
 mod shares;
+mod surveys;
 mod verification;
 mod watches;
 #[cfg(test)]
@@ -126,6 +128,7 @@ impl CoreState {
             image,
             now,
             drives: settings.drives.statuses.clone(),
+            nearly_low_drives: Default::default(),
             controller_responded_at: now.monotonic,
             metadata_current_at: now.monotonic,
             link_contacts: Default::default(),
@@ -374,9 +377,11 @@ impl CoreState {
         load
     }
 
-    /// Slows the copies from and to the brokers whose publishes are slow according to `view`.
-    pub fn yield_copies(&mut self, view: &crate::health::ClusterView) {
+    /// Slows the copies from and to the brokers whose publishes are slow according to `view`, and notes the drives that
+    /// are short of space.
+    pub fn follow_cluster_view(&mut self, view: &crate::health::ClusterView) {
         self.resources.copies.set_yields(&view.copy_yields);
+        self.env.nearly_low_drives = view.nearly_low_drives().collect();
     }
 
     /// The sizes of this core's leaders and learners. Takes time proportional to the number of replicas.

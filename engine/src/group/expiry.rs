@@ -45,7 +45,7 @@ impl ExpiryClock {
     }
 
     /// A lower bound on the age of a timestamp, in milliseconds.
-    fn age_ms(&self, timestamp_ms: u64, now: Now) -> u64 {
+    pub(super) fn age_ms(&self, timestamp_ms: u64, now: Now) -> u64 {
         now.wall
             .0
             .min(self.unstepped_ms(now))

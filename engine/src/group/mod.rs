@@ -20,7 +20,7 @@
 //!    after they are committed to the log, so a restart cannot undo them.
 //! 3. No decision depends on a timer firing on time, and only retention depends on the wall clock.
 //! 4. Each request receives exactly one response, unless it is canceled.
-//! 5. A request reaches only the groups of its tenant, except for [`GroupAction::ListAll`].
+//! 5. A request reaches only the groups of its tenant, except for [`GroupAction::ListAll`] and [`GroupAction::FindPositions`].
 //! 6. Once loading has finished, `bytes`, `tenant_loads` and `wakes` agree with the groups.
 
 mod assignment;
@@ -36,6 +36,7 @@ mod load;
 mod offsets;
 mod completion;
 mod pending;
+mod positions;
 mod progress;
 mod protocol;
 mod rebalance;
@@ -237,7 +238,7 @@ impl Coordinator {
         self.outstanding.register(id, request.tenant());
         let name = GroupId::new(request.tenant(), &request.group);
         self.wake_if_due(&name, now, out);
-        if let Some(listing) = self.listing(name.tenant, &request.action) {
+        if let Some(listing) = self.listing(name.tenant, &request.action, metadata.image, now) {
             return self.context(now, out).reply(id, Ok(listing));
         }
         if !self.groups.contains_key(&name) {
@@ -561,8 +562,17 @@ impl Coordinator {
     }
 
     /// The response to `action`, if it is a listing.
-    fn listing(&self, tenant: TenantId, action: &GroupAction) -> Option<GroupResponse> {
+    fn listing(
+        &self,
+        tenant: TenantId,
+        action: &GroupAction,
+        image: &Image,
+        now: Now,
+    ) -> Option<GroupResponse> {
         match action {
+            GroupAction::FindPositions(partitions) => Some(GroupResponse::FindPositions(
+                positions::find_lowest(self.groups.values(), partitions, image, &self.clock, now),
+            )),
             GroupAction::ListAfter(after) => Some(self.list(tenant, after, LISTED_BYTES_MAX)),
             GroupAction::ListAll => {
                 let all = self.groups.keys().map(|id| (id.tenant, (*id.name).into()));
@@ -630,7 +640,7 @@ impl Coordinator {
             GroupAction::DescribeProgress => {
                 Ok(GroupResponse::DescribeProgress(GroupProgress::default()))
             }
-            GroupAction::ListAfter(_) | GroupAction::ListAll => {
+            GroupAction::ListAfter(_) | GroupAction::ListAll | GroupAction::FindPositions(_) => {
                 unreachable!("a listing has no group")
             }
             GroupAction::DeleteGroup | GroupAction::DeleteOffsets(..) => {
@@ -687,7 +697,7 @@ impl Coordinator {
                 let left = group.leave(leaving, ctx);
                 ctx.reply(id, Ok(GroupResponse::Leave(left)));
             }
-            GroupAction::Commit(commit) => group.commit(id, commit, ctx),
+            GroupAction::Commit(commit) => group.commit(id, commit, metadata.image, ctx),
             GroupAction::FetchOffsets(request) => {
                 let response = group.fetch_offsets(&request, metadata.image);
                 if let (Ok(_), Some(requested)) = (&response, &request.partitions) {
@@ -708,7 +718,7 @@ impl Coordinator {
                 description.standalone_idle_ms = group.standalone_idle_ms(ctx);
                 ctx.reply(id, Ok(GroupResponse::DescribeGroup(description)));
             }
-            GroupAction::ListAfter(_) | GroupAction::ListAll => {
+            GroupAction::ListAfter(_) | GroupAction::ListAll | GroupAction::FindPositions(_) => {
                 unreachable!("a listing has no group")
             }
             // The group could not be converted to the consumer protocol.

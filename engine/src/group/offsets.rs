@@ -34,7 +34,13 @@ pub(super) struct OffsetCapacity {
 
 impl Group {
     /// Handles an OffsetCommit request.
-    pub(super) fn commit(&mut self, id: RequestId, commit: Commit, ctx: &mut Context<'_>) {
+    pub(super) fn commit(
+        &mut self,
+        id: RequestId,
+        commit: Commit,
+        image: &Image,
+        ctx: &mut Context<'_>,
+    ) {
         if let Err(rejection) = self.admit_commit(self.fence_of(&commit)) {
             return ctx.reject(id, rejection);
         }
@@ -52,7 +58,15 @@ impl Group {
             let result = self.check_offset(&entry, &mut capacity, ctx);
             results.push((entry.partition, result));
             if result.is_ok() {
-                offsets.push((entry.partition, to_stored_offset(entry, ctx)));
+                let partition = entry.partition;
+                let is_copied = commit.is_reset && image.marks_copied_positions(partition.topic);
+                offsets.push((
+                    partition,
+                    StoredOffset {
+                        is_copied,
+                        ..to_stored_offset(entry, ctx)
+                    },
+                ));
             }
         }
         if offsets.is_empty() {
@@ -356,6 +370,7 @@ pub(super) fn to_stored_offset(entry: OffsetToCommit, ctx: &Context<'_>) -> Stor
         leader_epoch: entry.leader_epoch,
         metadata: entry.metadata,
         commit_time_ms: ctx.clock.timestamp_ms(ctx.now),
+        is_copied: false,
     }
 }
 

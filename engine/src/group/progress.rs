@@ -818,6 +818,7 @@ mod tests {
                 leader_epoch: None,
                 metadata: String::new(),
                 commit_time_ms: 1,
+                is_copied: false,
             };
             let positions = Positions {
                 offsets: &BTreeMap::from([(source(), stored)]),

@@ -95,6 +95,8 @@ pub(super) struct StoredOffset {
     pub leader_epoch: Option<LeaderEpoch>,
     pub metadata: String,
     pub commit_time_ms: u64,
+    /// Whether a mirror has written the offset. It is stored as a last field, and only if it is set.
+    pub is_copied: bool,
 }
 
 /// An offset of an open transaction.
@@ -304,6 +306,9 @@ impl StoredOffset {
         put_varint(&mut out, epoch);
         put_varint(&mut out, self.commit_time_ms);
         put_bytes(&mut out, self.metadata.as_bytes());
+        if self.is_copied {
+            put_varint(&mut out, 1);
+        }
         Bytes::from(out)
     }
 
@@ -321,8 +326,13 @@ impl StoredOffset {
         };
         let commit_time_ms = reader.varint()?;
         let metadata = reader.string()?;
+        let is_copied = reader.remaining() > 0;
+        if is_copied && reader.varint()? != 1 {
+            return Err(reader.malformed());
+        }
         reader.expect_end()?;
         Ok(Self {
+            is_copied,
             offset,
             leader_epoch,
             metadata,

@@ -13,7 +13,7 @@ use minicbor::{Decode, Encode};
 use super::{GroupProgress, MemberDetails, MemberHeartbeat, MemberStatus};
 use crate::encoding::byte_strings;
 use crate::ids::{
-    Generation, GroupOffset, LeaderEpoch, PartitionId, Producer, TenantId, TopicId,
+    Generation, GroupOffset, LeaderEpoch, Offset, PartitionId, Producer, TenantId, TopicId,
     TransactionSerial,
 };
 use crate::metadata::GroupType;
@@ -196,12 +196,22 @@ requests! {
         access: Access::Group(GroupAccess::Describe),
         retry: RetrySafety::ReadOnly,
     }
+
+    /// Returns the lowest positions in these sorted partitions, of the consumer groups for which retention waits.
+    #[n(30)]
+    FindPositions(#[n(0)] partitions: Vec<PartitionId>) -> Vec<GroupPosition> {
+        access: Access::Brokers,
+        retry: RetrySafety::ReadOnly,
+    }
 }
 
 impl GroupAction {
     /// Whether the action applies to the coordinator instead of one group.
     pub const fn is_listing(&self) -> bool {
-        matches!(self, Self::ListAfter(_) | Self::ListAll)
+        matches!(
+            self,
+            Self::ListAfter(_) | Self::ListAll | Self::FindPositions(_)
+        )
     }
 }
 
@@ -293,7 +303,7 @@ pub struct Commit {
     /// The offsets to commit.
     #[n(1)]
     pub offsets: Vec<OffsetToCommit>,
-    /// Whether this is an offset reset, which is no sign of a running consumer.
+    /// Whether this is an offset reset or the commit of a mirror, which is no sign of a running consumer.
     #[cbor(n(2), skip_if = "crate::encoding::is_false")]
     pub is_reset: bool,
 }
@@ -443,6 +453,23 @@ pub struct CommittedOffset {
     /// The commit time, in milliseconds since the Unix epoch.
     #[n(4)]
     pub commit_time_ms: u64,
+}
+
+/// The position of a consumer group in a partition.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct GroupPosition {
+    /// The partition.
+    #[n(0)]
+    pub partition: PartitionId,
+    /// The group id.
+    #[n(1)]
+    pub group: String,
+    /// The next offset to process.
+    #[n(2)]
+    pub offset: Offset,
+    /// Whether the group gives way when space is short, because nobody has used it for days.
+    #[n(3)]
+    pub is_abandoned: bool,
 }
 
 /// The state of a group.

@@ -6,7 +6,7 @@ use super::compaction::send_copy;
 use super::peer_reads::PeerRead;
 use super::repair::send_repair;
 use super::sender::Sender;
-use super::{PartitionEvent, Replica, Role, rejection_of};
+use super::{PartitionEvent, Replica, rejection_of};
 use crate::context::{Context, Environment};
 use crate::drive::DriveState;
 use crate::ids::{IncarnationId, Offset};
@@ -196,19 +196,7 @@ impl Replica {
         let disk = cx.disk(self.store.partition);
         self.store.log.tick(env.now, disk);
         let now = env.now.for_expiry();
-        let deletable = self.store.deletable_end();
-        let end = match self.role {
-            // Followers take the log start from the leader, so that they never delete records that it still serves.
-            Role::Follower(_) => None,
-            Role::Unreplicated => Some(self.store.log.end()),
-            Role::Leader(_) => Some(self.store.high_watermark()),
-        };
-        if let Some(end) = end {
-            self.store
-                .log
-                .apply_retention_below(end.min(deletable), now, disk);
-            self.follow_remote_start(cx);
-        }
+        self.apply_retention(cx);
         let end = self.store.log.end();
         let log_time_ms = self.store.log.last_append_ms();
         let start = self.store.log.start();

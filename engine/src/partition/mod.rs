@@ -34,6 +34,7 @@ mod epochs;
 mod follower;
 pub mod gaps;
 mod grace;
+pub mod hold;
 mod idle;
 mod leader;
 mod lifecycle;
@@ -354,6 +355,7 @@ impl Replica {
             compaction: self.describe_compaction(),
             last_stable_offset: self.store.unstable_from(),
             deleted_markers: markers.end.get() - markers.start.get(),
+            held: self.store.describe_held(),
         }
     }
 

@@ -404,6 +404,9 @@ pub struct PartitionDescription {
     /// The number of offsets directly below the log start that are known to have had transaction markers.
     #[n(8)]
     pub deleted_markers: u64,
+    /// The expired segments for which retention waits. Only the leader knows them.
+    #[n(9)]
+    pub held: Option<crate::partition::hold::HeldData>,
 }
 
 impl PartitionDescription {

@@ -5,6 +5,7 @@ use alloc::vec::Vec;
 use minicbor::{Decode, Encode};
 
 use super::Replica;
+use super::hold::Obstacle;
 use super::mirror::MirrorPosition;
 use super::readers::RecentStarts;
 use crate::ids::Offset;
@@ -77,6 +78,13 @@ requests! {
         access: TopicAccess::Describe,
         retry: RetrySafety::ReadOnly,
     }
+
+    /// What keeps the partition's expired segments, for the error of a refused publish.
+    #[n(8)]
+    DescribeObstacle -> Option<Obstacle> {
+        access: TopicAccess::Write,
+        retry: RetrySafety::ReadOnly,
+    }
 }
 
 /// The response to [`Query::ListRecentMessages`].
@@ -112,6 +120,9 @@ impl Query {
             }),
             Self::FindAppendedBefore(time_ms) => {
                 QueryResponse::FindAppendedBefore(leader.log().appended_before(time_ms))
+            }
+            Self::DescribeObstacle => {
+                QueryResponse::DescribeObstacle(leader.store.obstacle().cloned())
             }
             Self::DescribeMirror => QueryResponse::DescribeMirror(leader.mirror_position()),
             Self::DescribeConflict => QueryResponse::DescribeConflict(leader.recent_conflict),

@@ -43,6 +43,8 @@ pub(crate) enum PartitionEvent {
     CompactionDue,
     /// The compaction horizon waits for the positions of the partition's share groups.
     ShareCursorNeeded,
+    /// Retention waits for the positions of the partition's groups.
+    SurveyDue,
     /// A compaction pass may be able to continue.
     RewriteAdvanced,
     /// Segments were replaced, so cached batches may be obsolete.

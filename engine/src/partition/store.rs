@@ -100,6 +100,7 @@ pub(crate) struct Store {
     /// A copy of the metadata, unless the partition has never been tiered.
     pub(super) tiering: Option<Box<Tiering>>,
     pub(super) proposed_start: ProposedStart,
+    pub(super) hold: Option<Box<super::hold::Hold>>,
     /// When the local log start offset last advanced.
     pub(super) start_changed_at: Monotonic,
     pub(crate) meter: LoadMeter,
@@ -130,6 +131,7 @@ impl Store {
             is_unreplicated: false,
             tiering: None,
             proposed_start: Default::default(),
+            hold: None,
             start_changed_at: Monotonic::default(),
             meter: LoadMeter::default(),
             ingress: Traffic::default(),

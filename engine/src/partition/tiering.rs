@@ -9,6 +9,7 @@ use crate::disk::DiskLevel;
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
 use crate::limits::RetentionLimits;
 use crate::log::ClosedSegment;
+use crate::log::RetentionBounds;
 use crate::metadata::{MetadataRecord, RemoteChange, RemoteLog, Setting};
 use crate::mutations::{Rule, holds};
 use crate::partition::operation::RemoteDescription;
@@ -100,9 +101,12 @@ impl Store {
     /// The log start offset that the limits of both tiers give if they apply to the local segments.
     pub(crate) fn retention_start(&mut self, now: Now, cx: &mut Context) -> Offset {
         let limits = self.tiering().retention;
-        let committed = self.high_watermark();
+        let bounds = RetentionBounds {
+            deletable_end: self.high_watermark(),
+            expirable_end: self.expirable_end(cx.env),
+        };
         let disk = cx.disk(self.partition);
-        self.log.retention_start(limits, committed, now, disk)
+        self.log.retention_start(limits, bounds, now, disk)
     }
 
     /// See [`crate::log::Log::closed_segment`].

@@ -155,6 +155,11 @@ impl ProducerTable {
         expired.len() as u64
     }
 
+    /// Whether the log may have dead letters. An outbox is kept until its batches are deleted.
+    pub fn has_outboxes(&self) -> bool {
+        self.producers.range(ProducerId::OUTBOXES).next().is_some()
+    }
+
     /// An upper bound of the append time of all batches below `end`, if the table has one.
     pub fn append_time_bound_ms(&self, end: Offset) -> Option<u64> {
         let newest_first = self.recency.order.iter().rev();

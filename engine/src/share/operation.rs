@@ -6,9 +6,10 @@ use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
 use super::{
-    ConsumerFailure, Correction, FindCopies, FoundCopies, Holder, InspectedMessage, Inspection,
-    KeyQuery, Outcome, PausedKey, RedriveCandidate, SessionEnd, SessionLeases, Settled, Settlement,
-    ShareStatus, UnfinishedKeys, WorkerReservation, WorkerState,
+    ConsumerFailure, Correction, DeadLetterRef, DeadLetterState, FindCopies, FoundCopies, Holder,
+    InspectedMessage, Inspection, KeyQuery, Outcome, PausedKey, RedriveCandidate, SessionEnd,
+    SessionLeases, Settled, Settlement, ShareStatus, UnfinishedKeys, WorkerReservation,
+    WorkerState,
 };
 use crate::ids::{Offset, PartitionId, PartitionIndex};
 use crate::rejection::Rejection;
@@ -194,6 +195,22 @@ requests! {
         access: Access::Brokers,
         retry: RetrySafety::ReadOnly,
         needs_writable_log: false,
+    }
+
+    /// Returns the state of each dead letter.
+    #[n(32)]
+    DescribeDeadLetters(#[n(0)] dead_letters: Vec<DeadLetterRef>) -> Vec<DeadLetterState> {
+        access: Access::Describe,
+        retry: RetrySafety::ReadOnly,
+        needs_writable_log: true,
+    }
+
+    /// Gives up those of these dead letters that are open, and returns the new state of each.
+    #[n(33)]
+    DiscardDeadLetters(#[n(0)] dead_letters: Vec<DeadLetterRef>) -> Vec<DeadLetterState> {
+        access: Access::Consume,
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: true,
     }
 
     /// Returns the state of each message.

@@ -194,6 +194,45 @@ pub struct RedriveCandidate {
     pub key: Option<Bytes>,
 }
 
+/// Identifies a dead letter to the retry log that has produced it.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct DeadLetterRef {
+    /// The [`super::DeadLetter::sequence`].
+    #[n(0)]
+    pub sequence: u64,
+    /// Its message.
+    #[n(1)]
+    pub message: RedriveCandidate,
+}
+
+/// What has become of a dead letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum DeadLetterState {
+    /// It waits for a redrive.
+    #[n(0)]
+    Waiting,
+    /// A redrive has delivered it again.
+    #[n(1)]
+    Redriven,
+    /// Its key or partition has continued without it.
+    #[n(2)]
+    Skipped,
+    /// An operator has given it up.
+    #[n(3)]
+    Discarded,
+    /// Only a shadow group can receive it, for example after a reset or a change of the order.
+    #[n(4)]
+    Obsolete,
+}
+
+impl DeadLetterState {
+    /// Whether nobody has decided about it, so that retention waits for it.
+    pub const fn is_open(self) -> bool {
+        matches!(self, Self::Waiting | Self::Obsolete)
+    }
+}
+
 /// A dead letter to redrive with another value.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Correction {
@@ -440,6 +479,9 @@ pub struct ShareStatus {
     /// When the partition last lost messages without stopping at a gap, in milliseconds since the Unix epoch.
     #[n(22)]
     pub passed_loss_at_ms: Option<u64>,
+    /// Whether a mirror has set the position, and no worker has fetched since.
+    #[cbor(n(23), skip_if = "crate::encoding::is_false")]
+    pub is_copied: bool,
 }
 
 /// Sums of the fields of the same names in [`RedriveProgress`].
@@ -535,9 +577,18 @@ pub struct ShareTotals {
     /// The offset after the highest message that was skipped by key since the last reset. Zero if there is none.
     #[n(9)]
     pub skip_end: Offset,
+    /// Dead letters that were discarded, if there are any.
+    #[n(10)]
+    pub discarded: Option<u64>,
 }
 
 impl ShareTotals {
+    /// The dead letters that were neither redriven nor discarded, including those that were skipped or deleted.
+    pub fn unredriven(&self) -> u64 {
+        let closed = self.redriven.saturating_add(self.discarded.unwrap_or(0));
+        self.dead_lettered.saturating_sub(closed)
+    }
+
     /// Whether a message at or after `offset` may have been skipped by key.
     pub fn may_have_skipped_from(&self, offset: Offset) -> bool {
         self.skip_end > offset

@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use super::cache::{Cache, Miss};
 use super::format::{Extent, Kind, METADATA_BYTES_MAX, ObjectName, decode, encode};
-use super::manifest::{Retention, plan};
+use super::manifest::{Retention, find_expired, plan};
 use super::reads::Reader;
 use super::state::{TopicState, state_name};
 use super::sweep::Sweeps;
@@ -50,6 +50,8 @@ pub(super) enum Stage {
 pub(super) enum Outcome {
     /// Propose this successor of the remote log.
     Propose(RemoteLog),
+    /// Retention waits for a group, so there is nothing to propose.
+    Unchanged,
     /// The sweep is finished, except for these listings.
     Swept(Sweeps),
     /// The store has the state of the topic, and nothing remains to be done.
@@ -236,6 +238,13 @@ impl Job {
                 let retention = retention(replica, end, reader.cx);
                 let name = (self.epoch, self.attempt);
                 let (manifest, page) = plan(&mut reader, *added, &retention, name)?;
+                let start_of = |log: &RemoteLog| log.manifest.map(|manifest| manifest.start);
+                if added.is_none() && start_of(&manifest.log) == start_of(&reader.log) {
+                    let expired = find_expired(&mut reader, &retention)?;
+                    replica.store.on_remote_kept(expired, reader.cx.env);
+                    self.stage = Stage::Done(Outcome::Unchanged);
+                    return Ok(());
+                }
                 let page = page.map(|(page, segments)| (page.name(Kind::Page), encode(&segments)));
                 let root =
                     ObjectName::manifest_of(&manifest.log).map(|name| (name, encode(&manifest)));
@@ -380,6 +389,8 @@ pub(super) fn retention(
         limits: replica.store.tiering().retention,
         now_ms: cx.env.now.for_expiry().wall.0,
         local_bytes: replica.log().bytes_from(remote_end),
+        expirable_end: replica.store.expirable_end(cx.env),
+        may_expire: replica.store.may_trim_remote(cx.env),
     }
 }
 

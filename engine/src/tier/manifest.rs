@@ -8,6 +8,7 @@ use super::reads::Reader;
 use crate::ids::{LeaderEpoch, Offset};
 use crate::limits::RetentionLimits;
 use crate::metadata::{ManifestSummary, RemoteLog};
+use crate::partition::hold::Expired;
 
 /// The inputs of retention.
 #[derive(Clone, Copy, Debug)]
@@ -16,23 +17,52 @@ pub(super) struct Retention {
     pub now_ms: u64,
     /// The size of the local records above the remote log.
     pub local_bytes: u64,
+    /// No segment that ends above this offset is deleted for its age.
+    pub expirable_end: Offset,
+    /// Whether it is worth a job to find out if the oldest segment ends above that offset.
+    pub may_expire: bool,
 }
 
 impl Retention {
-    /// Whether a segment is deleted, given the size of the later remote segments.
-    fn deletes(&self, last_append_ms: u64, later_bytes: u64) -> bool {
-        let rest = later_bytes.saturating_add(self.local_bytes);
+    fn is_expired(&self, last_append_ms: u64) -> bool {
         self.limits.is_expired(last_append_ms, self.now_ms)
-            || self.limits.bytes.is_some_and(|limit| rest >= limit)
     }
 
-    /// Whether the manifest has deleted records, or must delete its oldest segment.
+    /// Whether the size limit deletes a segment, given the size of the later remote segments.
+    fn is_excess(&self, later_bytes: u64) -> bool {
+        let rest = later_bytes.saturating_add(self.local_bytes);
+        self.limits.bytes.is_some_and(|limit| rest >= limit)
+    }
+
+    /// Whether the manifest has deleted records, or may have to delete its oldest segment.
     pub fn is_due(&self, log: &RemoteLog) -> bool {
         log.manifest.is_some_and(|manifest| {
-            let later_bytes = manifest.bytes.saturating_sub(manifest.first_bytes);
-            manifest.start < log.start || self.deletes(manifest.first_append_ms, later_bytes)
+            manifest.start < log.start
+                || self.is_excess(manifest.bytes.saturating_sub(manifest.first_bytes))
+                || (self.may_expire && self.is_expired(manifest.first_append_ms))
         })
     }
+}
+
+/// The segments that are older than `retention.ms`.
+pub(super) fn find_expired(reader: &mut Reader, retention: &Retention) -> Result<Expired, Miss> {
+    let is_expired = |extent: &&Extent| retention.is_expired(extent.last_append_ms);
+    let remote_bytes = reader.log.bytes();
+    let (pages, segments) = reader.extents()?;
+    let end_position = (segments.last().or(pages.last())).map_or(0, Extent::end_position);
+    let whole_pages = pages.iter().take_while(is_expired).count();
+    let last_page = whole_pages.checked_sub(1).map(|index| pages[index]);
+    let last_segment = match pages.get(whole_pages).copied() {
+        Some(page) => {
+            let page = reader.cache.page(reader.id, &page, reader.cx)?;
+            page.iter().take_while(is_expired).last().copied()
+        }
+        None => segments.iter().take_while(is_expired).last().copied(),
+    };
+    Ok(last_segment.or(last_page).map_or_default(|last| Expired {
+        end: last.end,
+        bytes: remote_bytes.saturating_sub(end_position.saturating_sub(last.end_position())),
+    }))
 }
 
 /// A manifest, which has no summary if it is empty, and the page that it adds.
@@ -64,7 +94,10 @@ pub(super) fn plan(
     let deleted_count = |extents: &[Extent]| {
         let is_deleted = |extent: &&Extent| {
             let later_bytes = end_position.saturating_sub(extent.end_position());
-            extent.end <= start || retention.deletes(extent.last_append_ms, later_bytes)
+            extent.end <= start
+                || retention.is_excess(later_bytes)
+                || (extent.end <= retention.expirable_end
+                    && retention.is_expired(extent.last_append_ms))
         };
         extents.iter().take_while(is_deleted).count()
     };

@@ -472,7 +472,7 @@ impl Leadership {
                 self.failures = 0;
                 self.propose(id, job.version, next, cx);
             }
-            Some(Outcome::StateStored) => {}
+            Some(Outcome::StateStored | Outcome::Unchanged) => {}
             Some(Outcome::StateLost) => {
                 self.topic_state.on_lost();
                 self.sweeps.keep_state(None);

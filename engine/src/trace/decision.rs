@@ -8,7 +8,7 @@ use super::{
 };
 use crate::ids::Offset;
 use crate::metadata::Isolation;
-use crate::share::{Blocker, Contract, SourcePosition, Stage, Stall};
+use crate::share::{Blocker, Contract, DeadLetterState, SourcePosition, Stage, Stall};
 
 /// Decides the state of `subject` in one group.
 pub fn decide(subject: &Subject, evidence: &Evidence, now_ms: u64) -> Verdict {
@@ -212,11 +212,18 @@ impl Case<'_> {
         let is_ordered = contract == Contract::PausePartition
             || (contract == Contract::PauseKey && self.subject.key.is_some());
         let mut verdict = match self.evidence.dead_letters.last() {
-            Some(dead_letter) if dead_letter.is_redriven == Some(true) => Verdict::new(
-                State::Done,
-                "The group has finished it after a redrive. The later attempts are no longer recorded.",
-            ),
-            Some(dead_letter) if dead_letter.is_redriven.is_none() => {
+            Some(dead_letter) if dead_letter.state == Some(DeadLetterState::Redriven) => {
+                Verdict::new(
+                    State::Done,
+                    "The group has finished it after a redrive. The later attempts are no longer recorded.",
+                )
+            }
+            Some(dead_letter) if dead_letter.state == Some(DeadLetterState::Discarded) => {
+                let verdict =
+                    Verdict::new(State::Skipped, "It was dead-lettered, and then discarded.");
+                return offer_redrive(verdict, dead_letter, Remedy::RedriveToShadow(self.offset));
+            }
+            Some(dead_letter) if dead_letter.state.is_none() => {
                 let detail = "It was dead-lettered. Whether it was redriven is unavailable.";
                 return Verdict::new(State::Unknown, detail);
             }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use crate::ids::Offset;
 use crate::metadata::Isolation;
-use crate::share::{Contract, FailedAttempt, History, Inspection, SourcePosition};
+use crate::share::{Contract, DeadLetterState, FailedAttempt, History, Inspection, SourcePosition};
 
 pub use decision::decide;
 
@@ -117,8 +117,8 @@ pub enum Reader {
 pub struct DeadLetterSummary {
     /// The attempts up to this failure.
     pub history: History,
-    /// Whether it was redriven, or `None` if the retry log is unavailable.
-    pub is_redriven: Option<bool>,
+    /// What has become of it, or `None` if the retry log is unavailable.
+    pub state: Option<DeadLetterState>,
     /// Whether the message was too large to be copied, and so cannot be redriven.
     pub is_content_omitted: bool,
 }

@@ -78,7 +78,11 @@ impl Story {
         self.evidence.inspection.has_dead_letters = true;
         self.evidence.dead_letters.push(DeadLetterSummary {
             history: history(attempts),
-            is_redriven: Some(is_redriven),
+            state: Some(if is_redriven {
+                crate::share::DeadLetterState::Redriven
+            } else {
+                crate::share::DeadLetterState::Waiting
+            }),
             is_content_omitted: false,
         });
         self

@@ -3,7 +3,7 @@
 use alloc::vec::Vec;
 
 use super::{Event, Evidence};
-use crate::share::{History, Stage};
+use crate::share::{DeadLetterState, History, Stage};
 
 pub(super) fn events(evidence: &Evidence) -> Vec<Event> {
     let inspection = &evidence.inspection;
@@ -13,7 +13,7 @@ pub(super) fn events(evidence: &Evidence) -> Vec<Event> {
         let history = &dead_letter.history;
         add_history(history, &mut events);
         add_dead_letter(&mut events);
-        if dead_letter.is_redriven == Some(true) {
+        if dead_letter.state == Some(DeadLetterState::Redriven) {
             // Only the copy has the time of a redrive, and only that of the last one.
             let redriven = copy.filter(|copy| copy.attempts_before_redrive == history.attempts);
             events.push(Event::Redriven(redriven.map(|copy| copy.budget_start_ms)));

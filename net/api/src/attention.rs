@@ -44,6 +44,10 @@ pub enum AttentionKind {
     Loss,
     /// Retention will soon delete messages that a group has not finished.
     Expiry,
+    /// Retention waits for messages that a group has not finished.
+    HeldData,
+    /// The same, and the topic refuses publishes because disk space is running out.
+    PublishesRefused,
     /// Keys or partitions wait for a redrive or a skip.
     PausedKeys,
     /// A partition delivers no new messages.

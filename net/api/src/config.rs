@@ -69,6 +69,33 @@ pub enum ConfigSource {
     Default,
 }
 
+/// What finalizing an upgrade would change.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct UpgradePreview {
+    pub feature_level: u32,
+    /// The level that all brokers support, if it is higher.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub next_feature_level: Option<u32>,
+    /// The groups for which retention would begin to wait, the one that is furthest behind first.
+    pub holding_groups: Vec<HoldingGroup>,
+    /// Whether there may be further such groups, which are unavailable or too many.
+    pub has_unknown_groups: bool,
+}
+
+/// A group for which retention would wait.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct HoldingGroup {
+    pub tenant: String,
+    pub group: String,
+    pub topic: String,
+    /// Its unfinished messages, or zero if the topic does not wait.
+    pub messages: u64,
+    /// An upper bound of its open dead letters.
+    pub dead_letters: u64,
+}
+
 /// The result of finalizing an upgrade. The levels are equal if there was nothing to finalize.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -133,6 +133,54 @@ with_selection! {
     }
 }
 
+with_selection! {
+    /// The body of `dead-letters:discard`.
+    #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+    pub struct DiscardRequest {
+        /// Counts the open dead letters that match, without discarding them.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub dry_run: Option<bool>,
+        /// The `next_page_token` of the previous response.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub page_token: Option<String>,
+    }
+}
+
+impl DiscardRequest {
+    pub(crate) fn is_dry_run(&self) -> bool {
+        self.dry_run == Some(true)
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct DiscardResponse {
+    /// The dead letters that this request has discarded, or would discard.
+    pub discarded: u64,
+    pub dry_run: bool,
+    /// The latest failure among them. With one more as `to_ms`, a request discards nothing that has failed since a dry run.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub last_failed_ms: Option<u64>,
+    /// Null once all dead letters are examined. Otherwise repeat the request with it.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub next_page_token: Option<String>,
+}
+
+/// What has become of a dead letter. Retention waits for one that is `waiting` or `obsolete`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum DeadLetterState {
+    /// It waits for a redrive.
+    Waiting,
+    Redriven,
+    /// Its key or partition has continued without it.
+    Skipped,
+    Discarded,
+    /// Only a shadow group can receive it, for example after a reset or a change of the order.
+    Obsolete,
+}
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(bound = ""))]
 pub struct DeadLetterList<M = Message> {
@@ -168,6 +216,10 @@ pub struct DeadLetter<M = Message> {
     /// Whether this dead letter was redriven. Null while that is unknown.
     #[cfg_attr(feature = "openapi", schema(required))]
     pub redriven: Option<bool>,
+    /// Null while the group's partition is unavailable.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required, value_type = Option<DeadLetterState>))]
+    pub status: Option<Open<DeadLetterState>>,
     /// Whether the message was too large to be copied.
     pub content_omitted: bool,
     pub dead_letter_partition: u32,
@@ -223,7 +275,10 @@ pub enum RedriveState {
     Running,
     Paused,
     Canceled,
+    /// It has ended, and has queued at least one message.
     Completed,
+    /// It has ended without queuing a message.
+    NothingRedriven,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

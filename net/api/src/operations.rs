@@ -439,6 +439,16 @@ operations! {
         document: [forwarded().errors(&[404, 409])],
     }
 
+    /// Give up open dead letters, and resume the keys that they pause.
+    DiscardDeadLetters: POST "/v1/groups/{group}/dead-letters:discard" {
+        call: discard_dead_letters(group: String),
+        body: Json(dead_letters::DiscardRequest),
+        repeatable_if: dead_letters::DiscardRequest::is_dry_run,
+        response: 200 dead_letters::DiscardResponse,
+        priority: Admin, memory: Entries, quota: Cpu,
+        document: [forwarded().errors(&[404, 409])],
+    }
+
     /// List recent redrives.
     ListRedrives: GET "/v1/groups/{group}/redrives" {
         call: list_redrives(group: String),
@@ -747,6 +757,14 @@ operations! {
         call: change_config,
         body: Patch(config::ChangeConfigRequest),
         response: 200 config::ClusterConfig,
+        priority: Admin, memory: Entries, quota: Cpu,
+        document: [forwarded()],
+    }
+
+    /// Show what finalizing an upgrade would change.
+    PreviewUpgrade: GET "/v1/cluster/upgrade" {
+        call: preview_upgrade,
+        response: 200 config::UpgradePreview,
         priority: Admin, memory: Entries, quota: Cpu,
         document: [forwarded()],
     }

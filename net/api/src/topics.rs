@@ -389,6 +389,10 @@ pub struct DeletionPreview {
     pub unredriven: Vec<UnprocessedMessages>,
     /// Whether there may be further such groups, which the caller may not describe or the broker has not examined.
     pub has_unknown_groups: bool,
+    /// Whether retention would no longer wait for the topic's groups.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub ends_wait: bool,
     /// The same in words, for a person who must confirm the change. Null if it deletes nothing.
     #[cfg_attr(feature = "openapi", schema(required))]
     pub warning: Option<String>,

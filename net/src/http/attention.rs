@@ -11,6 +11,7 @@ use corelog_engine::tenant::{Quota, Quotas};
 use super::HttpResponse;
 use super::cluster_health::ClusterHealth;
 use super::trace::quote;
+use crate::holds::release_command;
 use crate::text::counted;
 
 /// A younger lag is normal, because a Kafka consumer commits only every few seconds. In milliseconds.
@@ -51,6 +52,10 @@ pub struct GroupFigures<'a> {
     pub net_rate: Option<f64>,
     /// The part of the topic's retention that the oldest unread record has used.
     pub retention_percent: u64,
+    /// The size of the expired records that retention keeps for the group, in bytes.
+    pub held_bytes: Option<u64>,
+    /// Whether a partition refuses publishes because of them.
+    pub refuses_publishes: bool,
     /// The records that the topic removed too early, in the partitions where the group has not continued since.
     pub lost_records: u64,
     /// The same in all partitions.
@@ -227,6 +232,24 @@ impl Findings {
             let remedy = "raise the retention with `corelog topic alter`, then let the group catch up; delete an abandoned group";
             add(AttentionKind::Expiry, Critical, problem, remedy);
         }
+        if let Some(bytes) = figures.held_bytes {
+            let held = format!(
+                "holds up to {} MiB that retention would otherwise delete",
+                bytes.div_ceil(1 << 20)
+            );
+            let remedy = format!(
+                "let the group catch up, or delete it if it is abandoned; to give the messages up, run {}",
+                release_command(figures.group, figures.is_foreign.then_some(figures.tenant))
+            );
+            if figures.refuses_publishes {
+                let problem = format!(
+                    "{held}, and the topic refuses publishes because disk space is running out"
+                );
+                add(AttentionKind::PublishesRefused, Critical, problem, &remedy);
+            } else {
+                add(AttentionKind::HeldData, Warning, held, &remedy);
+            }
+        }
         if figures.paused_keys > 0 {
             let problem = format!(
                 "{} after a failure, with at least {} waiting",
@@ -245,7 +268,7 @@ impl Findings {
                 "{} not redriven",
                 counted(figures.dead_letters, "dead letter")
             );
-            let remedy = "fix the cause and run `corelog dlq redrive`, or discard them with `corelog topic delete-records` on the dead-letter topic";
+            let remedy = "fix the cause and run `corelog dlq redrive`, or give them up with `corelog dlq discard`";
             add(AttentionKind::DeadLetters, Warning, problem, remedy);
         }
         if let Some(problem) = figures.lag_problem() {

@@ -4,7 +4,9 @@ use base64::Engine as _;
 use corelog_api::dead_letters as api;
 use corelog_batch::payload::PayloadRef;
 use corelog_engine::ids::PartitionIndex;
-use corelog_engine::share::{DeadLetter, DeadLetterFilter, ERROR_BYTES_MAX, ErrorClass, Settled};
+use corelog_engine::share::{
+    DeadLetter, DeadLetterFilter, DeadLetterState, ERROR_BYTES_MAX, ErrorClass, Settled,
+};
 
 use super::body::BASE64;
 use super::enums::{ToApi, ToEngine};
@@ -131,7 +133,8 @@ fn dead_letter_view(topic: &str, entry: DeadLetterEntry) -> api::DeadLetter<Mess
             .unwrap_or_default(),
         history: history.collect(),
         redrives: message.history.redrives,
-        redriven: entry.is_redriven,
+        redriven: entry.state.map(|state| state == DeadLetterState::Redriven),
+        status: entry.state.map(ToApi::to_api),
         content_omitted: is_content_omitted,
         dead_letter_partition: entry.stored_in.get(),
         dead_letter_offset: position.get(),

@@ -52,7 +52,7 @@ same_variants! {
     acls::PatternType = tenant::PatternType { Literal, Prefixed }
     acls::Permission = tenant::Permission { Allow, Deny }
     acls::ResourceType = tenant::ResourceType { Topic, Group, Cluster, TransactionalId }
-    dead_letters::RedriveState = corelog_engine::share::RedriveState { Running, Paused, Canceled, Completed }
+    dead_letters::DeadLetterState = corelog_engine::share::DeadLetterState { Waiting, Redriven, Skipped, Discarded, Obsolete }
     groups::GroupType = metadata::GroupType { Classic, Consumer, Share }
     messages::Isolation = metadata::Isolation { ReadUncommitted, ReadCommitted }
     problem::Retry = rejection::Retry { Never, AfterRefresh, Later }

@@ -1,12 +1,14 @@
 //! The response to a publish request, with one result per message.
 
+use std::collections::BTreeMap;
+
 use corelog_api::publish as api;
 use corelog_engine::metadata::Durability;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::Published;
 
 use super::enums::ToApi;
-use super::problem::{all_rejected, item_problem};
+use super::problem::{Problem, all_rejected, item_problem};
 use super::publish_plan::PublishPlan;
 use super::response::HttpResponse;
 
@@ -57,7 +59,18 @@ pub fn publish_response(
     if failed == views.len()
         && let Some(rejected) = all_rejected(rejections(plan, outcomes))
     {
-        return rejected.into_response("messages", &views);
+        let held = views
+            .first()
+            .and_then(|view| view.error.as_ref()?.detail.clone());
+        return match held
+            .filter(|_| rejected.first == Rejection::RetentionHeld && !rejected.is_mixed)
+        {
+            // Clients show the detail of the request, and not those of its messages.
+            Some(detail) => Problem::rejected(rejected.first)
+                .with_detail(detail)
+                .into_response_with(&BTreeMap::from([("messages", &views)])),
+            None => rejected.into_response("messages", &views),
+        };
     }
     // Report the weakest durability achieved. For an old duplicate it is unknown, but at least one
     // disk.
@@ -127,7 +140,8 @@ fn apply_outcome(
                 api::PublishStatus::Rejected
             }
             .into();
-            view.error = Some(item_problem(*rejection, None));
+            let explanation = view.error.take().and_then(|error| error.detail);
+            view.error = Some(item_problem(*rejection, explanation));
         }
     }
 }

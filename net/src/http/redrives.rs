@@ -1,4 +1,4 @@
-//! `/v1/groups/{group}/redrives` and `dead-letters:correct`.
+//! `/v1/groups/{group}/redrives`, `dead-letters:correct` and `dead-letters:discard`.
 
 use std::collections::BTreeMap;
 
@@ -9,18 +9,22 @@ use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::share::{
-    DeadLetterFilter, REDRIVE_KEY_BYTES_MAX, RedriveId, RedriveProgress, TENANT_REDRIVE_RATE_MAX,
+    DeadLetterFilter, REDRIVE_KEY_BYTES_MAX, RedriveId, RedriveProgress, RedriveState,
+    TENANT_REDRIVE_RATE_MAX,
 };
 
 use super::body::BASE64;
 use super::dead_letters::Selection;
 use super::enums::ToApi;
 use super::fetch::validate_offset;
+use super::limits::PAGE_SIZE_MAX;
 use super::publish_plan::decode_field;
 use super::{HttpResponse, Problem};
-use crate::operations::PagePosition;
+use crate::operations::{PagePosition, PositionPage};
 
-pub use crate::operations::dead_letters::{CorrectionRequest, RedriveDescription, RedriveRequest};
+pub use crate::operations::dead_letters::{
+    CorrectionRequest, DiscardRequest, Discarded, RedriveDescription, RedriveRequest,
+};
 pub use corelog_api::dead_letters::{EmptyRequest, RedrivePreview, RedriveScope};
 
 const RATE_DEFAULT: u32 = 100;
@@ -80,6 +84,29 @@ pub fn validate_correction(body: api::CorrectionRequest<'_>) -> Result<Correctio
         },
         payload: Bytes::copy_from_slice(payload),
     })
+}
+
+/// Validates the body of `dead-letters:discard`.
+///
+/// # Errors
+/// 400 if a filter or the page token is invalid.
+pub fn validate_discard(body: api::DiscardRequest) -> Result<DiscardRequest, Problem> {
+    Ok(DiscardRequest {
+        selection: Selection::validate(body.selection())?,
+        start: PositionPage::parse(body.page_token.as_deref(), None, PAGE_SIZE_MAX)?.start,
+        dry_run: body.dry_run.unwrap_or_default(),
+    })
+}
+
+/// Builds the response to `dead-letters:discard`.
+pub fn discard_response(discarded: &Discarded, dry_run: bool) -> HttpResponse {
+    let response = api::DiscardResponse {
+        discarded: discarded.count,
+        dry_run,
+        last_failed_ms: discarded.last_failed_ms,
+        next_page_token: discarded.next.map(PagePosition::token),
+    };
+    HttpResponse::json(200, &response)
 }
 
 /// Parses the id in a path.
@@ -153,9 +180,21 @@ fn progress_view(partitions: &[Option<RedriveProgress>]) -> api::RedriveProgress
 
 fn redrive_view(group: &str, description: RedriveDescription) -> api::Redrive {
     let redrive = &description.redrive;
+    let progress = progress_view(&description.partitions);
+    let state = match description.state() {
+        RedriveState::Running => api::RedriveState::Running,
+        RedriveState::Paused => api::RedriveState::Paused,
+        RedriveState::Canceled => api::RedriveState::Canceled,
+        RedriveState::Completed
+            if progress.redriven == 0 && progress.partitions_unavailable == 0 =>
+        {
+            api::RedriveState::NothingRedriven
+        }
+        RedriveState::Completed => api::RedriveState::Completed,
+    };
     api::Redrive {
         id: format!("{:016x}", redrive.id.0),
-        state: description.state().to_api(),
+        state: state.into(),
         group: group.to_owned(),
         topic: description.topic,
         shadow_group: Some(description.receiving_group).filter(|receiver| receiver != group),
@@ -163,7 +202,7 @@ fn redrive_view(group: &str, description: RedriveDescription) -> api::Redrive {
         created_ms: redrive.created_ms,
         filter: filter_view(&redrive.filter),
         scope: redrive_scope(description.dead_letter_topic, &redrive.ranges),
-        progress: progress_view(&description.partitions),
+        progress,
         dead_letters_pending: description.pending,
     }
 }

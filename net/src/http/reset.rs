@@ -273,6 +273,7 @@ mod tests {
             compaction: None,
             last_stable_offset: None,
             deleted_markers: 0,
+            held: None,
         }
     }
 

@@ -324,6 +324,7 @@ mod tests {
             compaction: None,
             last_stable_offset: None,
             deleted_markers: 0,
+            held: None,
         };
         let states = [
             (PartitionIndex(0), Ok(description)),

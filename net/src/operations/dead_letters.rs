@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::request::MemberFence;
-use corelog_engine::share::{DeadLetter, DeadLetterFilter, Redrive, RedriveProgress, RedriveState};
+use corelog_engine::share::{
+    DeadLetter, DeadLetterFilter, DeadLetterState, Redrive, RedriveProgress, RedriveState,
+};
 
 use super::{PagePosition, PositionPage};
 
@@ -47,8 +49,8 @@ pub struct DeadLetterEntry {
     pub stored_in: PartitionIndex,
     /// The dead letter.
     pub dead_letter: DeadLetter,
-    /// Whether it was redriven, or `None` if its retry log is unavailable.
-    pub is_redriven: Option<bool>,
+    /// What has become of it, or `None` if its retry log is unavailable.
+    pub state: Option<DeadLetterState>,
     /// The URL of a large payload.
     pub payload_url: Option<String>,
 }
@@ -79,6 +81,28 @@ pub struct RedriveRequest {
     pub dry_run: bool,
     /// The group that receives them instead of the real one.
     pub shadow_group: Option<String>,
+}
+
+/// A request to give up open dead letters.
+#[derive(Debug)]
+pub struct DiscardRequest {
+    /// The dead letters to discard.
+    pub selection: Selection,
+    /// Where an earlier request has stopped.
+    pub start: Option<PagePosition>,
+    /// Whether to only count them.
+    pub dry_run: bool,
+}
+
+/// The result of a [`DiscardRequest`].
+#[derive(Debug, Default)]
+pub struct Discarded {
+    /// The number of dead letters.
+    pub count: u64,
+    /// The time of the latest of their failures, in milliseconds since the Unix epoch.
+    pub last_failed_ms: Option<u64>,
+    /// Where the request has stopped, unless it has examined all dead letters.
+    pub next: Option<PagePosition>,
 }
 
 /// A request to redrive one dead letter with another payload.

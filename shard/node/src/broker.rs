@@ -788,6 +788,8 @@ fn core_settings(options: &BrokerOptions, resources: &Resources, core: CoreIndex
     core.fetches_waiting_max = settings.fetches_waiting_per_core_max;
     core.compaction_map_bytes = settings.compaction_map_bytes_per_core;
     core.store.cache_bytes = settings.remote_cache_bytes_per_core;
+    let store_url = &settings.object_store_url;
+    core.store.is_on_drive = store_url.is_empty() || store_url.starts_with("file:");
     core.log.writes_in_flight_max = settings.writes_in_flight_per_partition;
     core.log.write_bytes_max = settings.write_bytes_max;
     core.log.parallel_bytes_min = settings.write_coalesce_bytes;

@@ -1,7 +1,6 @@
-//! `cluster config` and `cluster finalize-upgrade`.
+//! `cluster config`.
 
 use clap::{Args, Subcommand};
-use corelog_api::cluster::{BrokerState, Cluster};
 use corelog_api::config::{ChangeConfigRequest, ConfigEntry, ConfigSource};
 use corelog_api::operations;
 use corelog_node::ClusterSetting;
@@ -155,34 +154,4 @@ fn table(entries: &[ConfigEntry]) -> Table {
         ["SETTING", "VALUE", "SOURCE", "OVERRIDES"],
         entries.iter().map(row),
     )
-}
-
-pub(super) fn finalize_upgrade(
-    connection: &ConnectionArguments,
-    output: &Output,
-) -> Result<(), Failure> {
-    let finalized = connection
-        .discover()?
-        .call(&operations::finalize_upgrade())?;
-    output.result(&finalized, |finalized| {
-        let previous = finalized.previous_feature_level;
-        let level = finalized.feature_level;
-        if previous == level {
-            format!("nothing to finalize: the cluster is at feature level {level}")
-        } else {
-            format!("upgrade finalized: the feature level rose from {previous} to {level}")
-        }
-    })
-}
-
-/// The line of `cluster status` about an upgrade that waits for the operator.
-pub(super) fn upgrade_notice(status: &Cluster) -> Option<String> {
-    let members = status
-        .brokers
-        .iter()
-        .filter(|broker| broker.state != BrokerState::Removed);
-    let level = members.map(|broker| broker.feature_level_max).min()?;
-    (level > status.feature_level).then(|| {
-        format!("\nall brokers support feature level {level}; `corelog cluster finalize-upgrade` enables it and rules out a rollback")
-    })
 }

@@ -8,6 +8,7 @@ use corelog_api::topics::{
     TopicDescription,
 };
 use corelog_api::{Verbatim, operations};
+use corelog_cli::shell::ShellCommand;
 use corelog_client::admin::AdminClient;
 use corelog_client::batch::{SlotRange, SlotTable};
 use serde::Serialize;
@@ -147,12 +148,15 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
         validate_only: dry_run,
     };
 
+    let mut ends_wait = false;
     if !request.settings.is_empty() {
         let change = PreviewDeletionRequest {
             settings: request.settings.clone(),
             offsets: Vec::new(),
         };
-        let loss = || describe_loss(&brokers, topic, &change);
+        let preview = brokers.call(&operations::preview_deletion(topic, &change));
+        ends_wait = preview.as_ref().is_ok_and(|preview| preview.ends_wait);
+        let loss = || Ok::<_, Failure>(preview?.warning);
         if !dry_run {
             arguments.confirmation.ask(loss)?;
         } else if let Some(loss) = loss()? {
@@ -195,6 +199,14 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
             format_duration_ms(new_ms)
         ));
         note_backlogs(&brokers, topic, new_ms, output);
+    }
+    if ends_wait {
+        let command = ShellCommand::new("topic alter")
+            .operand(topic)
+            .option("config", "corelog.retention.wait=true");
+        output.note(&format!(
+            "with this change, the retention of {topic} no longer waits for the messages that groups have not finished; to keep waiting, run `{command}`"
+        ));
     }
     if (grows || sets_order) && describe().is_ok_and(is_partitioner_undecided) {
         output.note(&format!(

@@ -18,7 +18,7 @@ use corelog_net::http::paused::{skip_matching_page, skip_target};
 use corelog_net::http::payloads::{Direction, DownloadRequest, UrlSigner, validate_upload};
 use corelog_net::http::producers::validate_producer;
 use corelog_net::http::publish::PublishBody;
-use corelog_net::http::redrives::{validate_correction, validate_redrive};
+use corelog_net::http::redrives::{validate_correction, validate_discard, validate_redrive};
 use corelog_net::http::reset::validate_reset;
 use corelog_net::http::search::validate_search;
 use corelog_net::http::share::{validate_ack, validate_extend, validate_nack};
@@ -290,6 +290,7 @@ fn message_operations(body: &[u8]) {
     check_rejection(&parse_body(body).and_then(validate_dead_letter));
     check_rejection(&parse_body(body).and_then(validate_redrive));
     check_rejection(&parse_body(body).and_then(validate_correction));
+    check_rejection(&parse_body(body).and_then(validate_discard));
     check_rejection(&parse_body(body).and_then(validate_transaction));
     check_rejection(&parse_body(body).and_then(|skip| skip_matching_page(&skip)));
     check_rejection(&parse_body(body).and_then(|skip| skip_target(&skip, 3)));

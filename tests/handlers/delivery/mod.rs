@@ -6,6 +6,7 @@ mod deduplication;
 mod descriptions;
 mod forwarding;
 mod growth;
+mod holds;
 mod http;
 mod kafka;
 mod many_cores;

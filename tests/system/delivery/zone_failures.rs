@@ -346,7 +346,7 @@ impl Workload {
                         .map(parse)
                         .map(|letter| (letter.message.offset, letter.message.redrives))
                         .collect(),
-                    is_complete: redrive["state"] == "completed",
+                    is_complete: has_ended(redrive),
                     ..Redrive::default()
                 });
             }
@@ -364,10 +364,12 @@ impl Workload {
 
     fn are_redrives_complete(&self, fixture: &Fixture) -> bool {
         let redrives = fixture.get(&self.path("/redrives"));
-        items(&redrives["redrives"])
-            .iter()
-            .all(|redrive| redrive["state"] == "completed")
+        items(&redrives["redrives"]).iter().all(has_ended)
     }
+}
+
+fn has_ended(redrive: &Value) -> bool {
+    redrive["state"] == "completed" || redrive["state"] == "nothing_redriven"
 }
 
 /// Waits until all workers have paused, and kills a broker as they resume.

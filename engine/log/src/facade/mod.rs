@@ -12,6 +12,7 @@ use alloc::format;
 use alloc::vec::Vec;
 use core::fmt;
 
+use crate::retention::RetentionBounds;
 use bytes::Bytes;
 use corelog_base::disk::LogFile;
 use corelog_base::ids::{IncarnationId, LeaderEpoch, LogId, Offset, PartitionId};
@@ -864,39 +865,32 @@ impl Log {
     ///
     /// If a segment's seal must be read first, a later call continues the work.
     pub fn apply_retention(&mut self, now: Now, queue: &mut dyn DiskQueue) {
-        self.apply_retention_below(self.end(), now, queue);
+        self.apply_retention_within(RetentionBounds::below(self.end()), now, queue);
     }
 
-    /// The log start that [`Log::apply_retention_below`] would choose with other limits. Deletes nothing.
+    /// The log start that [`Log::apply_retention_within`] would choose with other limits. Deletes nothing.
     pub fn retention_start(
         &mut self,
         limits: RetentionLimits,
-        high_watermark: Offset,
+        bounds: RetentionBounds,
         now: Now,
         queue: &mut dyn DiskQueue,
     ) -> Offset {
         self.store.status.assert_ready("apply retention");
-        retention::find_start(
-            limits,
-            high_watermark,
-            |_| false,
-            now,
-            &mut self.store,
-            queue,
-        )
+        retention::find_start(limits, bounds, |_| false, now, &mut self.store, queue)
     }
 
-    /// Like [`Log::apply_retention`], but keeps the log start at or below `high_watermark`. A
+    /// Like [`Log::apply_retention`], but keeps the log start within `bounds`. A
     /// replicated partition may delete only committed records.
-    pub fn apply_retention_below(
+    pub fn apply_retention_within(
         &mut self,
-        high_watermark: Offset,
+        bounds: RetentionBounds,
         now: Now,
         queue: &mut dyn DiskQueue,
     ) {
         if self.store.status.is_ready() {
             let is_pinned = pins(&self.reader, &self.repairer, &self.rewriter);
-            retention::apply(high_watermark, is_pinned, now, &mut self.store, queue);
+            retention::apply(bounds, is_pinned, now, &mut self.store, queue);
             self.advance(queue);
         }
     }

@@ -349,8 +349,13 @@ fn retention_deletes_only_committed_records() {
     }
     harness.checkpoint(b"");
     let retain = |harness: &mut Harness, high_watermark: u64| {
-        harness
-            .call(|log, now, queue| log.apply_retention_below(Offset(high_watermark), now, queue));
+        harness.call(|log, now, queue| {
+            log.apply_retention_within(
+                crate::RetentionBounds::below(Offset(high_watermark)),
+                now,
+                queue,
+            )
+        });
         harness.run();
         harness.log.start()
     };

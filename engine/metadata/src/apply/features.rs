@@ -1,5 +1,8 @@
 //! Checks and raises the feature level, as [`crate::FeatureLevel`] requires.
 
+use alloc::vec;
+use alloc::vec::Vec;
+
 use corelog_base::ids::BrokerId;
 
 use crate::{Applied, ApplyError, FeatureLevel, FeatureRange, Image};
@@ -51,7 +54,16 @@ impl Image {
         self.feature_ranges()
             .try_for_each(|(broker, range)| range.check(broker, level))?;
         self.feature_level = level;
-        Ok(Applied::FeatureLevel(level))
+        let mut parts = vec![Applied::FeatureLevel(level)];
+        if current < FeatureLevel::V0_2 && level >= FeatureLevel::V0_2 {
+            let topics = self.topics.values();
+            let changes =
+                topics.filter_map(|topic| Some((topic.id, topic.settings_after_upgrade()?)));
+            for (id, settings) in Vec::from_iter(changes) {
+                parts.push(self.update_topic(id, &settings, &[]));
+            }
+        }
+        Ok(Applied::from_parts(parts))
     }
 
     fn feature_ranges(&self) -> impl Iterator<Item = (BrokerId, FeatureRange)> {

@@ -230,6 +230,8 @@ settings! {
         "Milliseconds for which a share group backs off while nearly all messages fail, before attempts count again; 0 turns this off.";
     DeduplicationWindowMs, "corelog.deduplication.window.ms", int(0, 7 * 86_400_000, 0),
         "Milliseconds during which a message with the key and the message id of a stored one is acknowledged, but not stored again; 0 turns this off. Requires a corelog.order other than none.";
+    RetentionWait, "corelog.retention.wait", EnabledFlag,
+        "Whether retention.ms waits for the messages that a group has not finished, and for open dead letters. Defaults to false if the topic sets retention.ms.";
 }
 
 impl Domain {

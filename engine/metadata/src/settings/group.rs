@@ -101,6 +101,8 @@ settings! {
         "No effect: streams groups are not supported.";
     StreamsTaskOffsetIntervalMs, "streams.task.offset.interval.ms", int(1, INT_MAX, 60_000),
         "No effect: streams groups are not supported.";
+    RetentionWait, Setting::RetentionWait.name(), Domain::EnabledFlag,
+        "If false, retention waits neither for the group's unfinished messages nor for its dead letters.";
 }
 
 impl GroupSetting {

@@ -26,6 +26,7 @@ pub use self::catalog::{Domain, Setting};
 pub use self::cluster::{ClusterConfig, ClusterConfigChange, ConfigSource, StoredConfig};
 pub use self::cluster_catalog::{ClusterSetting, Config};
 pub use self::group::{GroupConfig, GroupSetting};
+use crate::FeatureLevel;
 use corelog_base::ids::TopicId;
 use corelog_base::limits::{
     BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, RetentionLimits, SEGMENT_BYTES_DEFAULT,
@@ -431,6 +432,23 @@ impl TopicSettings {
         }
     }
 
+    /// The effective value of `corelog.retention.wait`. A topic that sets its own `retention.ms` expects data to be gone by then.
+    pub fn waits_for_groups(&self) -> bool {
+        match self.explicit.value(Setting::RetentionWait) {
+            Some(value) => value == "true",
+            None => !self.explicit.contains(Setting::RetentionMs),
+        }
+    }
+
+    /// The lowest feature level that can store these settings.
+    pub(crate) fn min_feature_level(&self) -> FeatureLevel {
+        if self.explicit.contains(Setting::RetentionWait) {
+            FeatureLevel::V0_2
+        } else {
+            FeatureLevel::INITIAL
+        }
+    }
+
     /// The retention limits of the local log.
     pub fn local_retention(&self) -> RetentionLimits {
         let total = self.retention();
@@ -555,6 +573,7 @@ impl TopicSettings {
             Setting::RetentionMs => format_limit(self.retention_ms),
             Setting::SegmentBytes => self.segment_bytes.to_string(),
             Setting::SegmentMs => self.segment_ms.to_string(),
+            Setting::RetentionWait => self.waits_for_groups().to_string(),
             _ => self
                 .explicit
                 .value(setting)

@@ -5,7 +5,7 @@ use crate::ids::Offset;
 use crate::rejection::Rejection;
 use crate::request::{Commit, GroupAction, GroupRequest, OffsetToCommit, Request};
 
-fn commit(metadata: &str) -> Request {
+pub(super) fn commit(metadata: &str) -> Request {
     Request::Group(GroupRequest {
         tenant: None,
         coordinator: partition(OFFSETS, 0),

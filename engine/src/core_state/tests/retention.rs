@@ -1,6 +1,8 @@
 //! Retention by time.
 
 use super::harness::{Broker, ORDERS, partition};
+use crate::ids::Offset;
+use crate::rejection::Rejection;
 
 #[test]
 fn records_of_a_slow_partition_expire_soon_after_a_day() {
@@ -19,4 +21,25 @@ fn records_of_a_slow_partition_expire_soon_after_a_day() {
             "{start}..{end}"
         );
     }
+}
+
+#[test]
+fn nothing_expires_while_a_position_cannot_be_read() {
+    let mut broker = Broker::new();
+    let log = partition(ORDERS, 0);
+    let configs = [("retention.ms", "1000"), ("corelog.retention.wait", "true")];
+    broker.configure(ORDERS, &configs);
+    broker.publish(log, 0).unwrap();
+    broker.drops_initializations = true;
+    broker.send(super::groups::commit(""));
+    broker.run();
+    broker.restart(|_| {});
+    assert_eq!(broker.committed(0), Err(Rejection::CoordinatorLoading));
+    let start_after_a_minute = |broker: &mut Broker| {
+        (0..60).for_each(|_| broker.advance_ms(1_000));
+        broker.core.replica(log).unwrap().log().start()
+    };
+    assert_eq!(start_after_a_minute(&mut broker), Offset(0));
+    broker.drops_initializations = false;
+    assert_eq!(start_after_a_minute(&mut broker), Offset(1));
 }

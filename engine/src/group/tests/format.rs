@@ -37,6 +37,7 @@ fn records_round_trip() {
     assert_eq!(RecordedGroup::decode(&empty.encode()).unwrap(), empty);
     for offset in [i64::MIN, -2, -1, 0, i64::MAX] {
         let stored = StoredOffset {
+            is_copied: false,
             offset: crate::ids::GroupOffset(offset),
             leader_epoch: Some(LeaderEpoch(0)),
             metadata: "note".to_string(),

@@ -33,6 +33,8 @@ pub(crate) struct Environment {
     /// The time of the current or last step.
     pub now: Now,
     pub drives: Vec<DriveStatus>,
+    /// The drives of all brokers for which [`SpaceReport::is_nearly_low`](crate::disk_space::SpaceReport) holds.
+    pub nearly_low_drives: Vec<(BrokerId, DriveIndex)>,
     pub controller_responded_at: Monotonic,
     /// The image has every record that was committed before this time.
     pub metadata_current_at: Monotonic,

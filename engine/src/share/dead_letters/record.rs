@@ -21,7 +21,10 @@ use siphasher::sip::SipHasher24;
 use crate::ids::{Offset, PartitionId};
 use crate::producer::batch_producer;
 use crate::share::message::{DEAD_LETTER_SET_MAX, messages};
-use crate::share::{DeadLetterFilter, ErrorClass, FailedAttempt, History, Message, Subscription};
+use crate::share::{
+    DeadLetterFilter, DeadLetterRef, ErrorClass, FailedAttempt, History, Message, RedriveCandidate,
+    Subscription,
+};
 
 /// Longest message id that is kept when the content is omitted, in bytes.
 const MESSAGE_ID_BYTES_MAX: usize = 256;
@@ -55,18 +58,34 @@ pub struct FetchedDeadLetters {
 impl DeadLetter {
     /// The dead letters in `batch` that belong to the subscription with this secret.
     pub fn read_batch(batch: &Bytes, secret: (u64, u64)) -> Vec<Self> {
-        let producer = BatchHeader::parse(batch)
-            .ok()
-            .and_then(|header| batch_producer(&header));
-        let records = producer
-            .filter(|producer| producer.id.is_outbox())
-            .and_then(|_| messages(batch));
         // All records of a batch belong to one subscription.
-        records
-            .into_iter()
-            .flatten()
+        outbox_records(batch)
             .map_while(|record| Self::parse(record, secret))
             .collect()
+    }
+
+    /// The group and the source topic that a batch of an outbox names. Only [`Self::read_batch`] authenticates them.
+    pub fn origin_of(batch: &Bytes) -> Option<(String, String)> {
+        let first = outbox_records(batch).next()?;
+        let text = |name| {
+            Some(
+                str::from_utf8(headers::last(first.headers.refs(), name)?)
+                    .ok()?
+                    .into(),
+            )
+        };
+        Some((text(names::GROUP)?, text(names::TOPIC)?))
+    }
+
+    /// Identifies the dead letter to its retry log.
+    pub fn to_ref(&self) -> DeadLetterRef {
+        DeadLetterRef {
+            sequence: self.sequence,
+            message: RedriveCandidate {
+                offset: self.message.offset,
+                key: self.message.key.clone(),
+            },
+        }
     }
 
     /// Like [`Self::read_batch`], for the batches of a fetch. Stops after about `bytes_max` bytes of
@@ -165,6 +184,14 @@ impl DeadLetter {
             && filter.from_offset.is_none_or(|from| from <= message.offset)
             && filter.to_offset.is_none_or(|to| message.offset < to)
     }
+}
+
+/// The records of a batch, if an outbox has written it.
+fn outbox_records(batch: &Bytes) -> impl Iterator<Item = Message> {
+    let header = BatchHeader::parse(batch).ok();
+    let producer = header.and_then(|header| batch_producer(&header));
+    let outbox = producer.filter(|producer| producer.id.is_outbox());
+    outbox.and_then(|_| messages(batch)).into_iter().flatten()
 }
 
 fn parse_failure(value: &[u8]) -> Option<FailedAttempt> {

@@ -20,8 +20,9 @@ use crate::mutations::{Rule, holds};
 use crate::partition::operation::{Fetch, FetchPartition};
 use crate::rejection::Rejection;
 use crate::share::{
-    CallResponse, CallResult, CallToken, Message, NotRedriven, Redrive, RedriveId, RedriveProgress,
-    RedriveState, ShareAction, ShareCall, ShareContext, ShareEffect, ShareResponse,
+    CallResponse, CallResult, CallToken, DeadLetterState, Message, NotRedriven, Redrive, RedriveId,
+    RedriveProgress, RedriveState, ShareAction, ShareCall, ShareContext, ShareEffect,
+    ShareResponse,
 };
 use crate::time::Monotonic;
 
@@ -106,11 +107,15 @@ impl Cursor {
 pub struct RedrivesState {
     #[n(0)]
     cursors: BTreeMap<RedriveId, Cursor>,
+    /// The failures that were redriven or discarded.
     #[n(1)]
     redriven: SequenceSet,
     /// The sums of the cursors that were removed.
     #[n(2)]
     evicted: NotRedriven,
+    /// The latest of those that were discarded.
+    #[n(3)]
+    discarded: Option<SequenceSet>,
 }
 
 /// The logged progress of a redrive.
@@ -125,6 +130,9 @@ pub struct RedriveEntry {
     /// Marks all failures below this one.
     #[n(2)]
     floor: Option<u64>,
+    /// Whether the failure in `redriven` was discarded instead.
+    #[cbor(n(3), skip_if = "crate::encoding::is_false")]
+    is_discard: bool,
 }
 
 /// The volatile state of a running redrive.
@@ -209,6 +217,12 @@ impl Redrives {
         }
         if let Some(sequence) = entry.redriven {
             self.state.redriven.insert(sequence);
+            if entry.is_discard {
+                self.state
+                    .discarded
+                    .get_or_insert_default()
+                    .insert_evicting(sequence);
+            }
         }
     }
 
@@ -270,6 +284,7 @@ impl Redrives {
                     cursor: Some(cursor.clone()),
                     redriven: None,
                     floor: self.floor,
+                    is_discard: false,
                 });
             }
             if cursor.progress.is_complete {
@@ -494,6 +509,7 @@ impl Redrives {
         let entry = RedriveEntry {
             cursor: Some(cursor),
             redriven: is_marked.then_some(dead_letter.sequence),
+            is_discard: false,
             floor: self.floor,
         };
         self.apply(&entry);
@@ -503,6 +519,30 @@ impl Redrives {
     /// Marks a failure that no redrive has read, unless it is marked or there is no room. The entry must be in the same
     /// append as the message.
     pub fn mark(&mut self, sequence: u64) -> Option<RedriveEntry> {
+        self.close(sequence, false)
+    }
+
+    /// Like [`Self::mark`], for a failure that is given up.
+    pub fn discard(&mut self, sequence: u64) -> Option<RedriveEntry> {
+        self.close(sequence, true)
+    }
+
+    /// Whether a failure was redriven or discarded.
+    pub fn closure_of(&self, sequence: u64) -> Option<DeadLetterState> {
+        let RedrivesState {
+            redriven,
+            discarded,
+            ..
+        } = &self.state;
+        if discarded.as_ref().is_some_and(|set| set.contains(sequence)) {
+            return Some(DeadLetterState::Discarded);
+        }
+        redriven
+            .contains(sequence)
+            .then_some(DeadLetterState::Redriven)
+    }
+
+    fn close(&mut self, sequence: u64, is_discard: bool) -> Option<RedriveEntry> {
         let redriven = &self.state.redriven;
         if redriven.contains(sequence) || !redriven.has_capacity_for(sequence) {
             return None;
@@ -510,6 +550,7 @@ impl Redrives {
         let entry = RedriveEntry {
             cursor: None,
             redriven: Some(sequence),
+            is_discard,
             floor: self.floor,
         };
         self.apply(&entry);
@@ -563,7 +604,9 @@ impl Redrives {
     /// The memory in use, including the read in progress, in bytes.
     pub fn memory_bytes(&self) -> usize {
         let buffered: usize = self.scans.values().map(|scan| scan.buffer_bytes).sum();
-        buffered + self.reading.map_or(0, |_| READ_BYTES) + self.state.redriven.memory_bytes()
+        let sets = self.state.discarded.iter().chain([&self.state.redriven]);
+        let marks: usize = sets.map(SequenceSet::memory_bytes).sum();
+        buffered + self.reading.map_or(0, |_| READ_BYTES) + marks
     }
 }
 

@@ -39,6 +39,14 @@ impl SequenceSet {
         self.0.insert(start, end);
     }
 
+    /// Like [`Self::insert`], but forgets the lowest range to stay within the limit.
+    pub fn insert_evicting(&mut self, sequence: u64) {
+        if !self.has_capacity_for(sequence) {
+            self.0.pop_first();
+        }
+        self.insert(sequence);
+    }
+
     /// Frees capacity by adding all sequences below `floor`.
     pub fn fill_below(&mut self, floor: u64) {
         let end = self

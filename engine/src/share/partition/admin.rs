@@ -80,6 +80,7 @@ pub(super) fn status(state: &State) -> ShareStatus {
         dead_letters_pending: state.dead_letters.len() as u64,
         totals: progress.totals.clone(),
         passed_loss_at_ms: progress.passed_loss_at_ms,
+        is_copied: progress.is_copied,
         ..ShareStatus::default()
     }
 }
@@ -316,6 +317,7 @@ pub(super) fn reset(Offset(offset): Offset, state: &mut State, cx: &ShareContext
         state.write(Entry::Finished(canceled, false));
     }
     state.progress.frontier = offset;
+    state.progress.is_copied = cx.image.marks_copied_positions(cx.subscription.source);
     state.progress.gap = None;
     state.progress.purged_below = state.progress.purged_below.min(offset);
     state.write(Entry::Progress(state.progress.clone()));
@@ -323,13 +325,13 @@ pub(super) fn reset(Offset(offset): Offset, state: &mut State, cx: &ShareContext
 }
 
 /// Whether a key or the partition waits for a redrive of this message.
-fn is_paused(offset: u64, state: &State) -> bool {
+pub(super) fn is_paused(offset: u64, state: &State) -> bool {
     let parked = state.parked.get(offset);
     parked.is_some_and(|parked| parked.reason == Reason::Paused)
 }
 
 /// Whether the message is finished, and a redrive may deliver it again.
-fn may_add(
+pub(super) fn may_add(
     offset: u64,
     key: Option<&[u8]>,
     draining: &Draining,

@@ -187,6 +187,12 @@ pub(super) struct Progress {
     /// See [`crate::share::ShareStatus::passed_loss_at_ms`].
     #[n(14)]
     pub passed_loss_at_ms: Option<u64>,
+    /// See [`crate::share::ShareStatus::is_copied`].
+    #[cbor(n(15), skip_if = "crate::encoding::is_false")]
+    pub is_copied: bool,
+    /// The highest offset that was dead-lettered under a policy that pauses nothing.
+    #[n(16)]
+    pub last_unpaused: Option<u64>,
 }
 
 /// Lost messages of an ordered partition, whose keys are unknown.

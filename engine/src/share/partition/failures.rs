@@ -168,6 +168,9 @@ fn park(
     } else {
         state.write(Entry::Unparked(offset));
     }
+    if !cx.policy.pauses_after_last_attempt {
+        state.progress.last_unpaused = state.progress.last_unpaused.max(Some(offset));
+    }
     dead_letter(message, state, cx);
 }
 

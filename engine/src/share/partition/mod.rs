@@ -43,6 +43,7 @@ mod failures;
 mod order_change;
 mod admin;
 mod draining;
+mod discards;
 mod inspect;
 #[cfg(test)]
 mod tests;
@@ -300,6 +301,7 @@ impl SharePartition {
         cx: &mut ShareContext,
     ) -> Availability {
         self.demand_until = cx.now.monotonic.plus_ms(cx.settings.idle_ms);
+        self.state.progress.is_copied = false;
         // A poll follows this call, and continues the change of the order.
         if OrderStage::of(&self.state, cx).withholds_leases()
             && self.state.window.counts().leased == 0
@@ -572,6 +574,14 @@ impl SharePartition {
             ShareAction::FindCopies(query) => {
                 ShareResponse::FindCopies(inspect::find_copies(query, state))
             }
+            ShareAction::DescribeDeadLetters(dead_letters) => {
+                let describe =
+                    |it| discards::describe(it, &self.redrives, &self.draining, state, cx);
+                ShareResponse::DescribeDeadLetters(dead_letters.iter().map(describe).collect())
+            }
+            ShareAction::DiscardDeadLetters(dead_letters) => ShareResponse::DiscardDeadLetters(
+                discards::discard(&dead_letters, &mut self.redrives, &self.draining, state, cx),
+            ),
             ShareAction::FindRedriven(sequences) => {
                 ShareResponse::FindRedriven(self.redrives.find_redriven(sequences))
             }

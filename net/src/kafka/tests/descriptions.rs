@@ -145,6 +145,7 @@ fn describe_log_dirs_returns_only_requested_logs() {
             compaction: None,
             last_stable_offset: None,
             deleted_markers: 0,
+            held: None,
         };
         (id, log)
     });

@@ -8,8 +8,8 @@ use corelog_net::http::dead_letters::{
     validate_dead_letter,
 };
 use corelog_net::http::redrives::{
-    EmptyRequest, RedrivePreview, parse_redrive_id, redrive_response, redrive_scope,
-    redrives_response, validate_correction, validate_redrive,
+    EmptyRequest, RedrivePreview, discard_response, parse_redrive_id, redrive_response,
+    redrive_scope, redrives_response, validate_correction, validate_discard, validate_redrive,
 };
 use corelog_net::http::{HttpResponse, Problem};
 
@@ -96,6 +96,20 @@ pub(crate) async fn correct_dead_letter(
         .correct(group, request)
         .await?;
     Ok(HttpResponse::no_content())
+}
+
+/// Discards open dead letters, or counts them in a dry run.
+pub(crate) async fn discard_dead_letters(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    let request = validate_discard(context.read_json().await?.parse()?)?;
+    let discarded = context
+        .service
+        .dead_letters()
+        .discard(group, &request)
+        .await?;
+    Ok(discard_response(&discarded, request.dry_run))
 }
 
 fn preview_response(counts: RedriveCounts) -> HttpResponse {

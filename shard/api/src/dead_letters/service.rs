@@ -5,6 +5,7 @@
 //!    budget apply. The source topic must be readable too.
 //! 2. A page makes at most [`PAGE_READS_MAX`] reads, however few records match.
 
+mod discard;
 pub mod redrives;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,13 +14,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_batch::{batches, headers};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::metadata::{FeatureLevel, Image};
 use corelog_engine::rejection::{DetailedRejection, GroupKind, Rejection};
 use corelog_engine::request::{
     DescribeGroup, FetchPartition, FetchRejection, Fetched, GroupState, OffsetFetch, Sync,
 };
 use corelog_engine::share::{
-    ConsumerFailure, Contract, Correction, DeadLetter, DeliveryEncoder, DescribeShare,
-    FindRedrivable, FindRedriven, Message, RedriveCandidate, Settled, Stall, SubscriptionKind,
+    ConsumerFailure, Contract, Correction, DeadLetter, DeadLetterRef, DeadLetterState,
+    DeliveryEncoder, DescribeDeadLetters, DescribeShare, FindRedrivable, FindRedriven, Message,
+    RedriveCandidate, Settled, Stall, SubscriptionKind,
 };
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::operations::PagePosition;
@@ -177,8 +180,9 @@ impl DeadLetters<'_> {
             let mut candidates: BTreeMap<PartitionId, Vec<RedriveCandidate>> = BTreeMap::new();
             for entry in &page.entries {
                 preview.matched += 1;
-                preview.already_redriven += usize::from(entry.is_redriven == Some(true));
-                preview.truncated |= entry.is_redriven.is_none();
+                preview.already_redriven +=
+                    usize::from(entry.state == Some(DeadLetterState::Redriven));
+                preview.truncated |= entry.state.is_none();
                 let DeadLetter {
                     partition,
                     message,
@@ -186,7 +190,7 @@ impl DeadLetters<'_> {
                     ..
                 } = &entry.dead_letter;
                 let source = (*partition, message.offset);
-                let is_marked = !is_shadow_run && entry.is_redriven != Some(false);
+                let is_marked = !is_shadow_run && entry.state != Some(DeadLetterState::Waiting);
                 if *is_content_omitted || is_marked || counted.contains(&source) {
                     continue;
                 }
@@ -261,9 +265,7 @@ impl DeadLetters<'_> {
             position.offset, scope.topic_name
         );
         let Some(DeadLetterEntry {
-            dead_letter,
-            is_redriven,
-            ..
+            dead_letter, state, ..
         }) = page.entries.pop()
         else {
             return Err(match page.next {
@@ -274,7 +276,7 @@ impl DeadLetters<'_> {
                 )),
             });
         };
-        if is_redriven == Some(true) {
+        if state == Some(DeadLetterState::Redriven) {
             return Err(invalid(format!(
                 "the dead letter at {record} was already redriven, possibly by an earlier attempt of this request"
             )));
@@ -297,7 +299,7 @@ impl DeadLetters<'_> {
             || !self.service.share_groups().call(log, correction).await?
         {
             return Err(invalid(format!(
-                "the dead letter at {record} cannot be redriven, for example after a skip or a reset; publish the payload as a new message"
+                "the dead letter at {record} cannot be redriven, for example after a skip, a discard or a reset; publish the payload as a new message"
             )));
         }
         Ok(())
@@ -489,7 +491,7 @@ impl DeadLetters<'_> {
                     .map(|dead_letter| DeadLetterEntry {
                         stored_in: partition,
                         dead_letter,
-                        is_redriven: None,
+                        state: None,
                         payload_url: None,
                     }),
             );
@@ -499,7 +501,7 @@ impl DeadLetters<'_> {
                 reservation.charge(bytes + response_bytes);
             }
         }
-        self.mark_redriven(scope.retry_topic, &mut entries).await;
+        self.add_states(scope.retry_topic, &mut entries).await;
         Ok((
             DeadLetterPage {
                 dead_letter_topic: scope.topic_name.clone(),
@@ -511,34 +513,44 @@ impl DeadLetters<'_> {
         ))
     }
 
-    async fn mark_redriven(self, topic: TopicId, entries: &mut [DeadLetterEntry]) {
-        let mut logs: BTreeMap<PartitionId, Vec<&mut DeadLetterEntry>> = BTreeMap::new();
-        for entry in entries {
-            let partition = PartitionIndex(entry.dead_letter.partition);
-            logs.entry(PartitionId { topic, partition })
-                .or_default()
-                .push(entry);
-        }
+    async fn add_states(self, topic: TopicId, entries: &mut [DeadLetterEntry]) {
+        let logs = by_retry_log(topic, entries.iter_mut(), |entry| &entry.dead_letter);
         let lookups = logs.iter().map(|(log, entries)| {
-            (
-                *log,
-                FindRedriven(
-                    entries
-                        .iter()
-                        .map(|entry| entry.dead_letter.sequence)
-                        .collect(),
-                ),
-            )
+            let dead_letters = entries.iter().map(|entry| entry.dead_letter.to_ref());
+            (*log, Vec::from_iter(dead_letters))
         });
-        let results = self.service.share_groups().call_each(lookups).await;
-        for (entries, result) in logs.into_values().zip(results) {
-            let redriven = result.ok().map(BTreeSet::from_iter);
-            for entry in entries {
-                entry.is_redriven = redriven
-                    .as_ref()
-                    .map(|sequences| sequences.contains(&entry.dead_letter.sequence));
+        let states =
+            stream::iter(lookups).map(|(log, dead_letters)| self.states_of(log, dead_letters));
+        let results: Vec<_> = states.buffered(IN_FLIGHT_REQUESTS_MAX).collect().await;
+        for (entries, states) in logs.into_values().zip(results) {
+            for (entry, state) in entries.into_iter().zip(states.into_iter().flatten()) {
+                entry.state = Some(state);
             }
         }
+    }
+
+    async fn states_of(
+        self,
+        log: PartitionId,
+        dead_letters: Vec<DeadLetterRef>,
+    ) -> Result<Vec<DeadLetterState>, Rejection> {
+        consume_budget().await;
+        let shares = self.service.share_groups();
+        if self.service.shard.image(Image::feature_level) >= FeatureLevel::V0_2 {
+            return shares.call(log, DescribeDeadLetters(dead_letters)).await;
+        }
+        // Until the upgrade is finalized, the leader may run 0.1.0.
+        let sequences = Vec::from_iter(dead_letters.iter().map(|it| it.sequence));
+        let redriven =
+            BTreeSet::from_iter(shares.call(log, FindRedriven(sequences.clone())).await?);
+        let state = |sequence| {
+            if redriven.contains(&sequence) {
+                DeadLetterState::Redriven
+            } else {
+                DeadLetterState::Waiting
+            }
+        };
+        Ok(sequences.into_iter().map(state).collect())
     }
 
     /// Reads once. The result can be empty below the high watermark, if memory is short or the remote tier is busy.
@@ -692,6 +704,22 @@ impl DeadLetters<'_> {
             .and_then(|stored| stored.offset.position());
         Ok(position.unwrap_or(Offset::ZERO))
     }
+}
+
+/// Groups items by the log of the retry topic `topic` that has produced their dead letter.
+fn by_retry_log<T>(
+    topic: TopicId,
+    items: impl Iterator<Item = T>,
+    dead_letter_of: impl Fn(&T) -> &DeadLetter,
+) -> BTreeMap<PartitionId, Vec<T>> {
+    let mut logs = BTreeMap::<PartitionId, Vec<T>>::new();
+    for item in items {
+        let partition = PartitionIndex(dead_letter_of(&item).partition);
+        logs.entry(PartitionId { topic, partition })
+            .or_default()
+            .push(item);
+    }
+    logs
 }
 
 /// A batch with only the message at `offset`, so that the retry log's core decompresses nothing.

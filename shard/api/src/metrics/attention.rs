@@ -44,35 +44,74 @@ pub(crate) async fn list_findings(context: &RequestContext) -> Result<HttpRespon
     Ok(offload_if_large(service, work, move || findings.response()).await)
 }
 
-async fn check_groups(service: &Service, findings: &mut Findings) {
+/// The figures of the groups that the principal may describe.
+pub(super) async fn examine_groups(service: &Service) -> ExaminedGroups {
     let listed = timeout(STEP_TIMEOUT, visible_groups(service)).await;
     let (groups, is_complete) = listed.unwrap_or_default();
     let lags = lags_of(service, groups, Logs::new(), STEP_TIMEOUT).await;
-    let mut figures = Vec::from_iter(lags.series.iter().map(|series| figures_of(service, series)));
+    let mut dead_letters = vec![0; lags.series.len()];
     let count_dead_letters = async {
-        for (entry, series) in figures.iter_mut().zip(&lags.series) {
+        for (count, series) in dead_letters.iter_mut().zip(&lags.series) {
             let Some(share) = series.share.as_ref().filter(|share| share.unredriven > 0) else {
                 continue;
             };
             consume_budget().await;
-            let names = (entry.tenant, entry.group, entry.topic);
-            let paused_or_skipped = entry.paused_keys.saturating_add(share.skipped);
-            entry.dead_letters = service
+            let names = (&*series.tenant, &*series.group, &*series.topic);
+            let paused_keys = share.paused_keys.saturating_sub(share.gaps);
+            *count = service
                 .lag()
-                .open_dead_letters(names, share.unredriven, paused_or_skipped)
+                .open_dead_letters(
+                    names,
+                    share.unredriven,
+                    paused_keys.saturating_add(share.skipped),
+                )
                 .await;
         }
     };
     let is_counted = timeout(STEP_TIMEOUT, count_dead_letters).await.is_some();
-    for entry in &figures {
-        consume_budget().await;
-        findings.check_group(entry);
-    }
     let has_failed = lags.omitted_groups > lags.excess_groups;
-    if !is_complete || !is_counted || has_failed || service.require_session().is_err() {
+    ExaminedGroups {
+        has_unavailable: !is_complete
+            || !is_counted
+            || has_failed
+            || service.require_session().is_err(),
+        has_excess: lags.excess_groups > 0,
+        series: lags.series,
+        dead_letters,
+    }
+}
+
+/// The result of [`examine_groups`].
+pub(super) struct ExaminedGroups {
+    series: Vec<GroupMetrics>,
+    /// See [`GroupFigures::dead_letters`].
+    dead_letters: Vec<u64>,
+    /// Whether groups are missing because their state could not be read.
+    pub has_unavailable: bool,
+    /// Whether groups are missing because there are too many.
+    pub has_excess: bool,
+}
+
+impl ExaminedGroups {
+    pub fn figures(&self, service: &Service) -> impl Iterator<Item = GroupFigures<'_>> {
+        let counted = self.series.iter().zip(&self.dead_letters);
+        counted.map(|(series, &dead_letters)| GroupFigures {
+            dead_letters,
+            ..figures_of(service, series)
+        })
+    }
+}
+
+async fn check_groups(service: &Service, findings: &mut Findings) {
+    let groups = examine_groups(service).await;
+    for entry in groups.figures(service) {
+        consume_budget().await;
+        findings.check_group(&entry);
+    }
+    if groups.has_unavailable {
         findings.note_unavailable_groups();
     }
-    if lags.excess_groups > 0 {
+    if groups.has_excess {
         findings.note_excess_groups();
     }
 }
@@ -113,6 +152,8 @@ fn figures_of<'a>(service: &Service, series: &'a GroupMetrics) -> GroupFigures<'
         age_ms: series.age_ms,
         net_rate: series.net_rate,
         retention_percent: series.retention_percent,
+        held_bytes: series.held_bytes,
+        refuses_publishes: series.refuses_publishes,
         lost_records: series.unresolved_records,
         total_lost_records: series.expired_records,
         ..GroupFigures::default()

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use corelog_engine::fairness::SharedLimit;
 use corelog_engine::ids::{CoreIndex, Offset, PartitionId, TenantId, TopicId};
+use corelog_engine::partition::hold::HeldData;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::PartitionDescription;
 use corelog_runtime::{clock, timeout};
@@ -114,6 +115,10 @@ pub(super) struct GroupMetrics {
     /// Records per second by which the lag shrinks.
     pub net_rate: Option<f64>,
     pub retention_percent: u64,
+    /// The size of the expired records that retention keeps for the group.
+    pub held_bytes: Option<u64>,
+    /// Whether a partition refuses publishes because of them.
+    pub refuses_publishes: bool,
     /// The records that the topic removed before the group had finished them.
     pub expired_records: u64,
     /// The same, without the partitions in which a share group has continued after its loss.
@@ -137,10 +142,14 @@ struct Series {
     metrics: GroupMetrics,
     retention_ms: Option<u64>,
     oldest_parked_ms: Option<u64>,
+    /// Whether a mirror has set all positions of the share group.
+    is_copied: bool,
     /// The partitions with records that must still be read, the largest backlog first.
     cursors: Vec<Cursor>,
     /// The partition, committed offset and lag of each partition with a commit.
     offsets: Vec<(u32, Offset, u64)>,
+    /// The partitions that keep expired records which the group has not finished, each with the group's position.
+    held: Vec<(Offset, HeldData)>,
 }
 
 /// The oldest record that a group must still read from a partition.
@@ -154,6 +163,16 @@ struct Cursor {
 }
 
 impl Series {
+    /// Attributes the held data to the group. In a mirror, one that is behind the lowest holder only has copied offsets.
+    fn add_held(&mut self, is_mirror: bool) {
+        for (cursor, held) in &self.held {
+            if !is_mirror || *cursor >= held.position {
+                *self.metrics.held_bytes.get_or_insert(0) += held.bytes;
+                self.metrics.refuses_publishes |= held.refuses_publishes;
+            }
+        }
+    }
+
     /// Also removes the offsets without a message from the lag, as far as it passes them.
     async fn look_up_age(&mut self, service: &Service) -> Option<()> {
         let age = |timestamp_ms| clock::now().wall.0.saturating_sub(timestamp_ms);
@@ -267,7 +286,11 @@ pub(super) async fn lags_of(
                     let unread_bytes = series.cursors.first().map_or(0, |cursor| cursor.bytes);
                     series.metrics.retention_percent =
                         percent(unread_bytes, topic.settings.retention_bytes);
-                    series.retention_ms = topic.settings.retention_ms;
+                    if service.lag().retention_waits(topic, &group) && !series.is_copied {
+                        series.add_held(topic.settings.mirror_source().is_some());
+                    } else {
+                        series.retention_ms = topic.settings.retention_ms;
+                    }
                     series.cursors.truncate(AGE_LOOKUPS_MAX + spare_cursors);
                     series.cursors.shrink_to_fit();
                     spare_cursors -= series.cursors.len().saturating_sub(AGE_LOOKUPS_MAX);
@@ -370,11 +393,22 @@ fn topic_series(
                     bytes: stats.bytes_from(Some(offset)),
                     unread: unread_from.get()..stats.high_watermark.get(),
                 }));
+                let held = logs[id].ok().and_then(|log| log.held);
+                let position = lag
+                    .cursor()
+                    .filter(|_| lag.committed.is_some() && !lag.is_shadow);
+                series.held.extend(
+                    position
+                        .zip(held)
+                        .filter(|(cursor, held)| *cursor < held.end),
+                );
                 let offset = |offset| (lag.partition, offset, lag.records(&stats));
                 series.offsets.extend(lag.committed.map(offset));
                 statuses.extend(shares.get(id).and_then(|share| share.status.as_ref().ok()));
             }
             metrics.share = (statuses.len() == lags.len()).then(|| ShareMetrics::sum(&statuses));
+            series.is_copied =
+                !statuses.is_empty() && statuses.iter().all(|status| status.is_copied);
             series.oldest_parked_ms = statuses
                 .iter()
                 .filter_map(|status| status.oldest_timestamp_ms)
@@ -412,6 +446,7 @@ mod tests {
                 compaction: None,
                 last_stable_offset: None,
                 deleted_markers: 0,
+                held: None,
             })
         };
         let ranges = Logs::from([

@@ -20,7 +20,7 @@ const STATES: [Field; 4] = [
     ("dead_letter_pending", |status| status.dead_letters_pending),
 ];
 
-const EVENTS: [Field; 12] = [
+const EVENTS: [Field; 13] = [
     ("delivered", |status| status.totals.delivered),
     ("redelivered", |status| status.totals.redelivered),
     ("acked", |status| status.totals.acked),
@@ -30,6 +30,7 @@ const EVENTS: [Field; 12] = [
     ("skipped", |status| status.totals.skipped),
     ("expired", |status| status.totals.expired),
     ("redriven", |status| status.totals.redriven),
+    ("discarded", |status| status.totals.discarded.unwrap_or(0)),
     ("redrive_ignored", |status| status.not_redriven.ignored),
     ("redrive_deferred", |status| status.not_redriven.deferred),
     ("redrive_expired", |status| status.not_redriven.expired),
@@ -71,12 +72,7 @@ impl ShareMetrics {
             held_keys: sum(|status| status.held_keys),
             lane_bytes: sum(|status| status.lane_bytes),
             scheduled: sum(|status| status.retrying.saturating_add(status.delayed)),
-            unredriven: sum(|status| {
-                status
-                    .totals
-                    .dead_lettered
-                    .saturating_sub(status.totals.redriven)
-            }),
+            unredriven: sum(|status| status.totals.unredriven()),
             skipped: sum(|status| status.totals.skipped),
             passed_loss_at_ms: statuses
                 .iter()
@@ -111,6 +107,11 @@ impl Snapshot {
             "corelog_group_ready_records",
             "Records that workers could start now, without those that are leased, delayed or behind their key",
             |metrics| Some(metrics.ready_records),
+        )?;
+        gauge(
+            "corelog_group_held_bytes",
+            "Estimated size of the records that are older than retention.ms, and are kept because the group has not finished them",
+            |metrics| Some(metrics.held_bytes.unwrap_or(0)),
         )?;
         gauge(
             "corelog_group_lag_bytes",

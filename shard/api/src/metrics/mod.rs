@@ -24,6 +24,7 @@ mod scheduling;
 mod selection;
 mod tls;
 mod transactions;
+pub mod upgrade;
 
 use std::fmt;
 

@@ -132,6 +132,7 @@ fn snapshot() -> Snapshot {
         compaction: None,
         last_stable_offset: None,
         deleted_markers: 0,
+        held: None,
     };
     let tenant = || ("tenant", String::from("t"));
     let topic = || ("topic", String::from("a\"b"));

@@ -11,7 +11,7 @@ use corelog_batch::BatchHeader;
 use corelog_batch::payload::PayloadRef;
 use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
 use corelog_engine::limits::INLINE_BYTES_MAX;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::Published;
 use corelog_engine::time::Wall;
 use corelog_net::http::publish::PublishBody;
@@ -185,6 +185,19 @@ pub(crate) async fn publish(
         if is_gap && repeated.contains(&batch.partition) {
             *outcome = Err(Rejection::NotLeader);
         }
+        if *outcome == Err(Rejection::RetentionHeld)
+            && let Some(detail) = Box::pin(
+                service
+                    .partitions()
+                    .explain_hold(topic, batch.partition.get()),
+            )
+            .await
+        {
+            for &index in &batch.messages {
+                let explained = DetailedRejection::new(Rejection::RetentionHeld, detail.clone());
+                plan.messages[index as usize].rejection = Some(explained);
+            }
+        }
     }
     let work = entry_work(plan.messages.len());
     Ok(offload_if_large(service, work, move || publish_response(&plan, &outcomes)).await)
@@ -302,7 +315,8 @@ async fn send(
                     Err(Rejection::WrongPartition
                         | Rejection::PartitionerConflict(_)
                         | Rejection::PartitionerUndecided
-                        | Rejection::DeduplicationWindowFull)
+                        | Rejection::DeduplicationWindowFull
+                        | Rejection::RetentionHeld)
                 )
             {
                 let follows =

@@ -203,6 +203,12 @@ async fn build_response(
             Ok(stored) => partition_success(index, stored),
             Err(error) => partition_error(index, error),
         };
+        if rejection == Some(Rejection::RetentionHeld)
+            && let Some(key) = topics.get(topic)
+            && let Some(detail) = Box::pin(call.service.partitions().explain_hold(key, index)).await
+        {
+            response.error_message = Some(detail.into());
+        }
         if let Some(invalid) = invalid_records {
             response.record_errors = record_errors(&invalid);
         }

@@ -62,6 +62,9 @@ impl ShareGroups<'_> {
                         Some(("skip_message", String::new()))
                     }
                     ShareAction::SkipPaused(_) => Some(("skip_messages", String::new())),
+                    ShareAction::DiscardDeadLetters(_) => {
+                        Some(("discard_dead_letters", String::new()))
+                    }
                     ShareAction::ResetShare(_) => Some(("reset_offsets", String::new())),
                     ShareAction::RedriveCorrected(correction) => Some((
                         "correct_dead_letter",

@@ -17,7 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use corelog_engine::ids::{PartitionId, PartitionIndex};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::share::{
-    DeadLetter, Inspect, InspectedMessage, Inspection, SourcePosition, Stage, secret_hash,
+    DeadLetter, DeadLetterState, Inspect, InspectedMessage, Inspection, SourcePosition, Stage,
+    secret_hash,
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_engine::time::Monotonic;
@@ -283,7 +284,7 @@ impl Tracer<'_> {
             if is_passed(result)
                 && dead_letters
                     .of(subject)
-                    .any(|own| own.is_redriven == Some(true))
+                    .any(|own| own.state == Some(DeadLetterState::Redriven))
             {
                 redriven.push(subject.clone());
                 results.push(result);
@@ -321,7 +322,7 @@ impl Tracer<'_> {
             let own = found.entry(position_of(&dead_letter)).or_default();
             let summary = DeadLetterSummary {
                 history: dead_letter.message.history,
-                is_redriven: entry.is_redriven,
+                state: entry.state,
                 is_content_omitted: dead_letter.is_content_omitted,
             };
             own.insert(dead_letter.sequence, summary);

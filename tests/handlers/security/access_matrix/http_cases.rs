@@ -100,6 +100,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         ),
         "return_messages" => (consumer, json!({ "receipts": [target.receipts[3]] })),
         "skip_matching_keys" => (consumer, json!({ "topic": "leased", "key_prefix": "x" })),
+        "discard_dead_letters" => (consumer, json!({ "topic": "failing", "message_key": "x" })),
         "correct_dead_letter" => (
             Acls(&[("group", "read"), ("topic", "read"), ("topic", "write")]),
             json!({ "topic": "wrong", "dead_letter_partition": 0, "dead_letter_offset": 0, "payload": "x" }),
@@ -134,7 +135,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         "list_stored_topics" | "check_store" => (Operator, Null),
         "abort_restore" => (Operator, json!({ "topic_id": "3".repeat(32) })),
         "restore_topic" => (Operator, target.restore.clone()),
-        "describe_config" | "finalize_upgrade" => (Operator, Null),
+        "describe_config" | "finalize_upgrade" | "preview_upgrade" => (Operator, Null),
         "change_config" => (
             Operator,
             json!({ "settings": { "scrub_interval_ms": "90000000" } }),

@@ -172,6 +172,7 @@ pub(super) fn random_storage(
         ("local.retention.ms", local_ms),
         ("retention.bytes", bytes),
         ("retention.ms", ms),
+        ("corelog.retention.wait", flag(ms == "10000")),
         ("delete.retention.ms", rng.pick(&["0", "200", "2000"])),
         ("min.cleanable.dirty.ratio", rng.pick(&["0.01", "0.5"])),
         ("min.compaction.lag.ms", rng.pick(&["0", "0", "500"])),

@@ -477,6 +477,7 @@ impl World {
             Rejection::FencedLeaderEpoch | Rejection::UnknownLeaderEpoch => pending.epoch.is_some(),
             Rejection::NotEnoughReplicasAfterAppend
             | Rejection::RequestTimedOut
+            | Rejection::RetentionHeld
             | Rejection::StorageFull => is_publish,
             Rejection::PartitionerConflict(_) => {
                 let has_conflicts = self.plan.messages.other_hash_one_in > 0;

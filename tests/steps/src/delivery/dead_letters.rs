@@ -105,9 +105,18 @@ impl<'a, D: Deployment> Group<'a, D> {
     pub fn finish(&self, path: &str) -> [u64; 3] {
         wait::for_state(
             || self.fixture.get(path),
-            |redrive| redrive["state"] == "completed",
+            |redrive| redrive["state"] != "running",
         );
         let redrive = self.fixture.get(path);
+        let is_empty = redrive["progress"]["redriven"] == 0;
+        assert_eq!(
+            redrive["state"],
+            if is_empty {
+                "nothing_redriven"
+            } else {
+                "completed"
+            }
+        );
         ["redriven", "ignored", "expired"].map(|name| redrive["progress"][name].as_u64().unwrap())
     }
 

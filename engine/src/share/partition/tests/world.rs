@@ -443,6 +443,7 @@ impl World {
                     remote: None,
                     last_stable_offset: None,
                     deleted_markers: 0,
+                    held: None,
                     compaction: None,
                 })))
             }

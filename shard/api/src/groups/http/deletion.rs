@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use corelog_api::topics::{DeletionPreview, UnprocessedMessages};
 use corelog_engine::controller::TopicChange;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{Isolation, OffsetQuery, TopicSettings};
+use corelog_engine::metadata::{Image, Isolation, OffsetQuery, TopicSettings};
 use corelog_engine::operation::ToLeader;
 use corelog_engine::partition::query::FindAppendedBefore;
 use corelog_engine::rejection::Rejection;
@@ -45,25 +45,56 @@ enum Extent {
         age_ms: Option<u64>,
         bytes: Option<u64>,
         drops_remote_tier: bool,
+        wait: Wait,
     },
+}
+
+/// Whether `retention.ms` waits for groups after a change.
+#[derive(Clone, Copy)]
+enum Wait {
+    Continues,
+    Ends,
+    None,
 }
 
 impl Extent {
     /// `None` if the new settings keep everything that the old ones keep.
-    fn of_settings(old: &TopicSettings, new: &TopicSettings) -> Option<Self> {
+    fn of_settings(old: &TopicSettings, new: &TopicSettings, image: &Image) -> Option<Self> {
         if new.is_compacted() && !old.is_compacted() {
             return Some(Self::All);
         }
         let lowered =
             |old: Option<u64>, new: Option<u64>| new.filter(|new| old.is_none_or(|old| *new < old));
-        let age_ms = lowered(old.retention().ms, new.retention().ms);
+        let wait = match (image.retention_waits(old), image.retention_waits(new)) {
+            (_, true) => Wait::Continues,
+            (true, false) if new.retention().ms.is_some() => Wait::Ends,
+            (_, false) => Wait::None,
+        };
+        let age_ms = match wait {
+            Wait::Ends => new.retention().ms,
+            Wait::Continues | Wait::None => lowered(old.retention().ms, new.retention().ms),
+        };
         let bytes = lowered(old.retention().bytes, new.retention().bytes);
         let drops_remote_tier = old.is_tiered() && !new.is_tiered();
         (age_ms.is_some() || bytes.is_some() || drops_remote_tier).then_some(Self::Beyond {
             age_ms,
             bytes,
             drops_remote_tier,
+            wait,
         })
+    }
+
+    /// Whether only messages are deleted for whose groups retention waits.
+    fn spares_unfinished(&self) -> bool {
+        matches!(
+            self,
+            Self::Beyond {
+                wait: Wait::Continues,
+                bytes: None,
+                drops_remote_tier: false,
+                ..
+            }
+        )
     }
 
     fn affects(&self, partition: PartitionId) -> bool {
@@ -138,7 +169,14 @@ pub(crate) async fn preview_deletion(
     });
     let partitions = Vec::from_iter(partitions.filter(|id| extent.affects(*id)));
     let prefixes = measure(context, &extent, &partitions, &mut preview).await;
-    if !prefixes.is_empty() {
+    preview.ends_wait = matches!(
+        extent,
+        Extent::Beyond {
+            wait: Wait::Ends,
+            ..
+        }
+    );
+    if !prefixes.is_empty() && !extent.spares_unfinished() {
         let owner = service.viewing(Some(&tenant))?;
         add_groups(&owner, &name, &prefixes, &mut preview).await;
         add_dead_letters(&owner, &name, &mut preview).await;
@@ -182,7 +220,12 @@ fn describe_loss(topic: &str, extent: &Extent, preview: &DeletionPreview) -> Opt
     if unnamed > 0 {
         text += &format!("; the same holds for {}", counted(unnamed, "more group"));
     }
-    if preview.has_unknown_groups {
+    if preview.ends_wait {
+        text += "; retention no longer waits for groups, unless corelog.retention.wait is true";
+    }
+    if extent.spares_unfinished() {
+        text += "; retention waits for the messages that groups have not finished";
+    } else if preview.has_unknown_groups {
         text += "; not all groups could be checked";
     } else if preview.groups.is_empty() && preview.unredriven.is_empty() && unavailable == 0 {
         text += "; no group has any of them left to process";
@@ -214,7 +257,9 @@ async fn extent_of(
         ..TopicChange::default()
     };
     let plan = service.topics().alter(change).await?;
-    Ok(Extent::of_settings(current, &plan.settings))
+    Ok(service
+        .shard
+        .image(|image| Extent::of_settings(current, &plan.settings, image)))
 }
 
 /// Finds what would be deleted of each partition, and adds its size to `preview`.

@@ -42,10 +42,9 @@ pub(crate) async fn commit(call: Call, request: OffsetCommitRequest) -> Pending 
                 .map(|topic| (topic.name.as_str(), topic.mirror_source.as_str()));
             let result = match service.fenced(sources.collect()).await {
                 Ok(service) => {
-                    service
-                        .offsets()
-                        .commit(&request.group_id, plan.take_commit())
-                        .await
+                    let mut commit = plan.take_commit();
+                    commit.is_reset = true;
+                    service.offsets().commit(&request.group_id, commit).await
                 }
                 Err(error) => Err(error.rejection),
             };

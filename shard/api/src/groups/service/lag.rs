@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use corelog_engine::ids::{PartitionId, TenantId, TopicId};
 use corelog_engine::lag::LagSeries;
-use corelog_engine::metadata::Isolation;
+use corelog_engine::metadata::{Isolation, Topic};
 use corelog_engine::partition::gaps::{NextRecord, SEARCH_BYTES_MAX, search_read};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Fetch, FetchPartition, Request, Response};
@@ -142,6 +142,13 @@ impl Lag<'_> {
         })
     }
 
+    /// Whether the retention of `topic` waits for a group of its tenant.
+    pub fn retention_waits(self, topic: &Topic, group: &str) -> bool {
+        self.service.shard.image(|image| {
+            image.retention_waits(&topic.settings) && image.group_may_hold(&topic.tenant, group)
+        })
+    }
+
     /// Estimates how many of the `unredriven` dead letters of a group and a topic still exist and pause no key. `paused_or_skipped`
     /// counts the group's paused keys and its skips.
     pub async fn open_dead_letters(
@@ -207,8 +214,7 @@ impl Lag<'_> {
                 match log.status {
                     _ if !sources.contains(&source.topic) => {}
                     Ok(ShareStatus { totals, .. }) => {
-                        let unredriven = totals.dead_lettered.saturating_sub(totals.redriven);
-                        count = count.saturating_add(unredriven);
+                        count = count.saturating_add(totals.unredriven());
                     }
                     Err(_) => is_complete = false,
                 }

@@ -20,6 +20,7 @@ pub(super) use crate::groups::http::offsets::*;
 pub(super) use crate::groups::http::*;
 use crate::http::context::RequestContext;
 pub(super) use crate::metrics::attention::*;
+pub(super) use crate::metrics::upgrade::*;
 pub(super) use crate::metrics::*;
 pub(super) use crate::payloads::http::*;
 pub(super) use crate::produce::http::producers::*;

@@ -2,11 +2,14 @@
 
 use corelog_engine::catalog::{TopicRef, resolve_partition};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::operation::{DescribePartition, PartitionOperation};
+use corelog_engine::operation::{DescribePartition, PartitionOperation, ToLeader};
+use corelog_engine::partition::hold::Obstacle;
+use corelog_engine::partition::query::DescribeObstacle;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{PartitionDescription, Request, Response};
 use corelog_engine::share::ShareAction;
-use corelog_engine::tenant::TopicAccess;
+use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
+use corelog_net::holds::explain_refusal;
 
 use crate::service::Service;
 use crate::service::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
@@ -59,6 +62,27 @@ impl Partitions<'_> {
                 DetailedRejection::new(rejection, detail)
             })
         })?
+    }
+
+    /// The message for a publish that was refused with [`Rejection::RetentionHeld`]. `None` if the cause is gone, or if it
+    /// is a group that the principal may not describe.
+    pub async fn explain_hold<'t>(
+        self,
+        topic: impl Into<TopicRef<'t>>,
+        index: impl TryInto<u32>,
+    ) -> Option<String> {
+        let partition = self.find_for(TopicAccess::Write, topic, index).ok()?;
+        let obstacle = self
+            .call(ToLeader(partition, DescribeObstacle))
+            .await
+            .ok()??;
+        let is_visible = match &obstacle {
+            Obstacle::Unfinished(group) | Obstacle::DeadLetter { group, .. } => self
+                .service
+                .permits(Action::Group(GroupAccess::Describe, group)),
+            Obstacle::Unreadable => true,
+        };
+        is_visible.then(|| explain_refusal(&obstacle))
     }
 
     /// Performs an operation on the leader of its partition.

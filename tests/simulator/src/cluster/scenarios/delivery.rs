@@ -65,6 +65,13 @@ pub const SCENARIOS: &[Scenario] = &[
         run: delay_beyond_retention,
     },
     Scenario {
+        name: "pause-beyond-retention",
+        description: "the group is paused for longer than a retention that waits, while a broker fails",
+        variants: 3,
+        plan: waiting_retention,
+        run: pause_beyond_retention,
+    },
+    Scenario {
         name: "tombstone-behind-retry",
         description: "a key is deleted while its value waits for longer than delete.retention.ms",
         variants: 4,
@@ -124,6 +131,13 @@ fn standalone(partitions: u32, configs: &[(&str, &str)]) -> Plan {
 fn short_retention() -> Plan {
     let mut plan = standalone(1, &[("retention.ms", "5000")]);
     plan.topics[0].settings.segment_ms = 500;
+    plan
+}
+
+fn waiting_retention() -> Plan {
+    let mut plan = Plan::fault_free();
+    let configs = [("retention.ms", "1000"), ("corelog.retention.wait", "true")];
+    plan.topics[0].settings = configured(&plan.topics[0].settings, &configs);
     plan
 }
 
@@ -517,6 +531,27 @@ fn delay_beyond_retention(world: &mut World, variant: u64) -> CheckResult {
     ensure(delivered.contains(&0), DELAYS, || {
         format!("only {delivered:?} are delivered")
     })
+}
+
+fn pause_beyond_retention(world: &mut World, variant: u64) -> CheckResult {
+    let queue = set_up(world)?[0];
+    set_paused(world, true)?;
+    for city in ["paris", "lisbon", "rome"] {
+        queue.publish(world, "alice", Some(city))?;
+        world.run_for_ms(3_000)?;
+    }
+    world.kill(BrokerId(variant as u32 + 1));
+    world.run_for_ms(20_000)?;
+    set_paused(world, false)?;
+    let delivered = queue.process(world)?.concat();
+    ensure(delivered == [0, 1, 2], LOSSES, || {
+        format!("only {delivered:?} are delivered")
+    })?;
+    world.run_for_ms(40_000)?;
+    let described = world.ask(queue.source, Request::DescribePartition(queue.source))?;
+    let is_empty =
+        matches!(described, Some(Response::Partition(log)) if log.log_start_offset == Offset(3));
+    world.expect(is_empty, "retention deletes the finished messages")
 }
 
 fn tombstone_behind_retry(world: &mut World, variant: u64) -> CheckResult {

@@ -1,0 +1,45 @@
+//! Which topics and groups retention waits for.
+
+use corelog_base::ids::TopicId;
+
+use crate::{FeatureLevel, GroupSetting, Image, Setting, Topic, TopicSettings};
+
+/// The retention of a default dead-letter topic: 14 days.
+pub const DEAD_LETTER_RETENTION_MS: u64 = 14 * 24 * 3_600_000;
+
+impl Image {
+    /// Whether `retention.ms` waits for groups in a topic with these settings.
+    pub fn retention_waits(&self, settings: &TopicSettings) -> bool {
+        self.feature_level >= FeatureLevel::V0_2 && settings.waits_for_groups()
+    }
+
+    /// Whether a reset of a group in this topic yields a position that holds nothing, because the topic is a mirror.
+    pub fn marks_copied_positions(&self, topic: TopicId) -> bool {
+        self.feature_level >= FeatureLevel::V0_2
+            && (self.topic(topic)).is_some_and(|topic| topic.settings.mirror_source().is_some())
+    }
+
+    /// Whether a group has left it to its topics whether their retention waits for it.
+    pub fn group_may_hold(&self, tenant: &str, group: &str) -> bool {
+        self.registry.tenant_named(tenant).is_some_and(|tenant| {
+            let config = self.group_config(tenant.id, group);
+            config.value(GroupSetting::RetentionWait) != Some("false")
+        })
+    }
+}
+
+impl Topic {
+    /// The settings that the topic has from [`FeatureLevel::V0_2`] on, if they differ. The dead-letter topics of 0.1.0 set
+    /// `retention.ms`, which would keep them from waiting. One whose retention was lowered since keeps that limit.
+    pub fn settings_after_upgrade(&self) -> Option<TopicSettings> {
+        let settings = &self.settings;
+        let is_dead_letter_topic = self.name.contains(".dlq")
+            && settings.integer(Setting::TimestampAfterMaxMs) == i64::MAX
+            && (settings.retention_ms).is_none_or(|ms| ms >= DEAD_LETTER_RETENTION_MS);
+        let wait = [(Setting::RetentionWait.name().into(), Some("true".into()))];
+        let (changed, _) = is_dead_letter_topic
+            .then(|| settings.with_configs(&wait))?
+            .ok()?;
+        Some(changed)
+    }
+}

@@ -1,0 +1,70 @@
+//! Tells what has become of dead letters, and discards those that are open.
+
+use alloc::vec::Vec;
+
+use super::admin::{is_paused, may_add};
+use super::draining::Draining;
+use super::entry::Entry;
+use super::state::State;
+use crate::share::{DeadLetterRef, DeadLetterState, Redrives, ShareContext, SubscriptionKind};
+
+pub(super) fn describe(
+    dead_letter: &DeadLetterRef,
+    redrives: &Redrives,
+    draining: &Draining,
+    state: &State,
+    cx: &ShareContext,
+) -> DeadLetterState {
+    if let Some(closed) = redrives.closure_of(dead_letter.sequence) {
+        return closed;
+    }
+    let offset = dead_letter.message.offset.0;
+    let key = dead_letter.message.key.as_deref();
+    if cx.subscription.kind == SubscriptionKind::Consumer
+        || is_paused(offset, state)
+        || may_add(offset, key, draining, state, cx)
+    {
+        return DeadLetterState::Waiting;
+    }
+    // A skip leaves no record of its own. It is the only way past a dead letter that has paused its key.
+    let progress = &state.progress;
+    let has_paused = cx.policy.pauses_after_last_attempt && Some(offset) > progress.last_unpaused;
+    let is_passed = offset < progress.frontier
+        && state.parked.get(offset).is_none()
+        && state.window.find(offset).is_none();
+    if has_paused && is_passed && progress.totals.skipped > 0 {
+        DeadLetterState::Skipped
+    } else {
+        DeadLetterState::Obsolete
+    }
+}
+
+/// Closes the open dead letters, and resumes the keys that they pause. One stays open if there is no room for its mark.
+pub(super) fn discard(
+    dead_letters: &[DeadLetterRef],
+    redrives: &mut Redrives,
+    draining: &Draining,
+    state: &mut State,
+    cx: &mut ShareContext,
+) -> Vec<DeadLetterState> {
+    let discard = |dead_letter: &DeadLetterRef| {
+        let previous = describe(dead_letter, redrives, draining, state, cx);
+        let mark = previous
+            .is_open()
+            .then(|| redrives.discard(dead_letter.sequence));
+        let Some(entry) = mark.flatten() else {
+            return previous;
+        };
+        state.write(Entry::Redrive(entry));
+        let totals = &mut state.progress.totals;
+        totals.discarded = Some(totals.discarded.unwrap_or(0).saturating_add(1));
+        let offset = dead_letter.message.offset.0;
+        if is_paused(offset, state) {
+            state.progress.totals.record_skip(offset + 1);
+            state.write(Entry::Unparked(offset));
+        }
+        state.end_transition(cx);
+        DeadLetterState::Discarded
+    };
+    dead_letters.iter().map(discard).collect()
+}

@@ -1,0 +1,101 @@
+//! Gives up open dead letters, so that retention no longer waits for them.
+
+use corelog_engine::metadata::FeatureLevel;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::share::{DeadLetter, DeadLetterState, DiscardDeadLetters};
+use corelog_engine::tenant::GroupAccess;
+use corelog_net::operations::dead_letters::{DeadLetterEntry, DiscardRequest, Discarded};
+
+use super::{DeadLetters, Scope, by_retry_log, decoded_bytes, invalid};
+
+/// A request starts no further page after this many milliseconds, and returns its position.
+const DISCARD_MS_MAX: u64 = 5_000;
+
+/// Maximum number of dead letters in one transition of a retry log.
+const PAGE_DEAD_LETTERS_MAX: usize = 1_000;
+
+impl DeadLetters<'_> {
+    /// Discards or counts the open dead letters that `request` selects.
+    ///
+    /// # Errors
+    /// [`Rejection::InvalidRequest`] before an upgrade is finalized, and [`Rejection::CoordinatorUnavailable`] if the state of a
+    /// dead letter is unknown. Those of earlier pages stay discarded.
+    pub async fn discard(
+        self,
+        group: &str,
+        request: &DiscardRequest,
+    ) -> Result<Discarded, DetailedRejection> {
+        self.service.require_group(GroupAccess::Read, group)?;
+        let shard = &self.service.shard;
+        let level = shard.image(|image| image.require_feature_level(FeatureLevel::V0_2));
+        level.map_err(|error| invalid(error.to_string()))?;
+        let scope = self
+            .scope(group, &request.selection, request.start.is_none())
+            .await?;
+        let is_wanted = |dead_letter: &DeadLetter| dead_letter.matches(&request.selection.filter);
+        let deadline = shard.now().monotonic.plus_ms(DISCARD_MS_MAX);
+        let mut discarded = Discarded {
+            next: Some(request.start.unwrap_or_default()),
+            ..Discarded::default()
+        };
+        while let Some(start) = discarded.next
+            && shard.now().monotonic < deadline
+        {
+            let (mut page, _reservation) = self
+                .scan_page(
+                    &scope,
+                    &is_wanted,
+                    start,
+                    PAGE_DEAD_LETTERS_MAX,
+                    decoded_bytes,
+                )
+                .await?;
+            if page.entries.iter().any(|entry| entry.state.is_none()) {
+                let detail = format!(
+                    "a partition of group {group} is unavailable; repeat the request when `corelog group describe` shows all partitions"
+                );
+                return Err(DetailedRejection::new(
+                    Rejection::CoordinatorUnavailable,
+                    detail,
+                ));
+            }
+            page.entries
+                .retain(|entry| entry.state.is_some_and(DeadLetterState::is_open));
+            if !request.dry_run {
+                self.discard_entries(&scope, &page.entries).await?;
+            }
+            let failures = page
+                .entries
+                .iter()
+                .filter_map(|entry| entry.dead_letter.message.history.last_failure());
+            discarded.last_failed_ms = failures
+                .map(|failure| failure.at_ms)
+                .chain(discarded.last_failed_ms)
+                .max();
+            discarded.count += page.entries.len() as u64;
+            discarded.next = page.next;
+        }
+        Ok(discarded)
+    }
+
+    async fn discard_entries(
+        self,
+        scope: &Scope,
+        entries: &[DeadLetterEntry],
+    ) -> Result<(), DetailedRejection> {
+        let logs = by_retry_log(scope.retry_topic, entries.iter(), |entry| {
+            &entry.dead_letter
+        });
+        let requests = logs.into_iter().map(|(log, entries)| {
+            let dead_letters = entries.iter().map(|entry| entry.dead_letter.to_ref());
+            (log, DiscardDeadLetters(dead_letters.collect()))
+        });
+        for states in self.service.share_groups().call_each(requests).await {
+            if states?.into_iter().any(DeadLetterState::is_open) {
+                let detail = "a partition tracks too many separate ranges of redriven and discarded dead letters; use a wider filter";
+                return Err(invalid(detail.into()));
+            }
+        }
+        Ok(())
+    }
+}
