@@ -182,6 +182,7 @@ tests:
       - {series: 'corelog_share_stalled_partitions{instance="a", reason="state_limit"}', values: "0x4 1 0x13 1x20 0x40"}
       - {series: 'corelog_share_messages{group="g", state="dead_letter_pending"}', values: "0x4 1 0x13 1x20 0x40"}
       - {series: 'corelog_group_retention_used_percent{group="g"}', values: "70x19 80x20 0x40"}
+      - {series: 'corelog_group_held_bytes{group="g"}', values: "0x4 9 0x13 9x20 0x40"}
       - {series: 'corelog_group_expired_records{group="g"}', values: "0x19 4x60"}
     promql_expr_test:
       - {expr: 'max_over_time(ALERTS{alertstate="firing"}[19m])', eval_time: 19m, exp_samples: []}
@@ -193,6 +194,7 @@ tests:
           - {labels: '{alertname="CorelogDeliveryStalled"}', value: 1}
           - {labels: '{alertname="CorelogDeadLettersPending"}', value: 1}
           - {labels: '{alertname="CorelogRetentionApproachesGroup"}', value: 1}
+          - {labels: '{alertname="CorelogGroupHoldsData"}', value: 1}
           - {labels: '{alertname="CorelogMessagesExpired"}', value: 1}
       - {expr: 'ALERTS', eval_time: 60m, exp_samples: []}
 

@@ -294,6 +294,14 @@ groups:
           summary: "retention will soon delete messages of {{ $labels.topic }} that group {{ $labels.group }} of tenant {{ $labels.tenant }} has not read"
           runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogretentionapproachesgroup
 
+      - alert: CorelogGroupHoldsData
+        expr: max by (tenant, group, topic) (corelog_group_held_bytes) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.topic }} keeps expired messages that group {{ $labels.group }} of tenant {{ $labels.tenant }} has not finished"
+          runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#coreloggroupholdsdata
+
       - alert: CorelogMessagesExpired
         expr: >
           max by (tenant, group, topic) (corelog_group_expired_records)
