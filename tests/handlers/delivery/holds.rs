@@ -263,6 +263,7 @@ fn held_data_stops_the_publishes_to_its_topic_before_any_replica_is_low() {
     fixture.create_topic("other", 1, json!({}));
     assert!(fixture.poll("slow%20workers", "t", 1).is_empty());
     fixture.publish("t", &[("key", "bad"), ("key", "good")]);
+    await_holders(&fixture, "held_data", &["slow workers"]);
     make_nearly_low(&mut fixture.cluster.brokers[2]);
 
     let problem = await_refusal(&fixture, "t");
