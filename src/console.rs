@@ -16,6 +16,7 @@ const FILES: &[(&str, &[u8])] = embedded![
     "src/chart.js",
     "src/components.js",
     "src/format.js",
+    "src/line_endings.js",
     "src/main.js",
     "src/permissions.js",
     "src/protobuf_imports.json",

@@ -1,6 +1,6 @@
 // The client of the HTTP API. URLs are relative, so the console also works behind a proxy with a path prefix.
 
-import { visible } from "./format.js";
+import { sentence } from "./format.js";
 
 const AUTHORIZATION_KEY = "corelog.authorization";
 const TIMEOUT_MS = 20_000;
@@ -95,7 +95,7 @@ export const patch = (url, body) => request("PATCH", url, { body });
 /** Returns the warning for `change`, which is a body of `messages:preview-deletion`, or null if it deletes nothing. */
 export async function describeLoss(topic, change) {
   const { warning } = await post(path`v1/topics/${topic}/messages:preview-deletion`, change);
-  return warning && `${warning[0].toUpperCase()}${visible(warning.slice(1))}.`;
+  return sentence(warning);
 }
 
 let schemas;

@@ -9,8 +9,12 @@ import { link, useAction, usePoll } from "./state.js";
 
 export const html = htm.bind(h);
 
-/** A name or other short text that a client chose. */
-export const Name = ({ value, length = 120 }) => html`<bdi class="name">${format.clip(value, length)}</bdi>`;
+/** A name or other short text that a client chose. Spaces at its ends are marked, because they make it another name. */
+export function Name({ value, length = 120 }) {
+  const parts = format.clip(value, length).split(/(^[^\S\n]+|[^\S\n]+$)/);
+  const marked = (part, index) => (index % 2 ? html`<span class="space" title="White space">${part}</span>` : part);
+  return html`<bdi class="name">${parts.map(marked)}</bdi>`;
+}
 
 /** The name under which the API knows a topic of another `tenant`. */
 export const qualified = (topic, tenant) => (tenant ? `${tenant}/${topic}` : topic);
@@ -30,6 +34,17 @@ export const Notice = ({ tone = "", children }) =>
 export const Empty = ({ children }) => html`<p class="empty">${children}</p>`;
 
 export const Field = ({ label, children }) => html`<label class="field"><span>${label}</span>${children}</label>`;
+
+/** A field for a key or other data. It is not trimmed, so its label points out spaces at the ends. */
+export const ExactField = ({ label, ...input }) => html`
+  <${Field} label=${html`${label}${input.value !== input.value.trim() && html` <b class="warning">has a space at an end</b>`}`}>
+    <input aria-label=${label} spellcheck=${false} ...${input} />
+  <//>
+`;
+
+/** A field whose value is for `parseInteger`. */
+export const IntegerField = ({ label, ...input }) =>
+  html`<${Field} label=${label}><input inputmode="numeric" size="10" autocomplete="off" ...${input} /><//>`;
 
 export const Choice = ({ label, options, value, ...properties }) => html`
   <${Field} label=${label}>
@@ -202,7 +217,7 @@ function useTable({ columns: optionalColumns, rows, empty, pageSize = 50, rowKey
       selectPage(0);
     }
     return html`
-      <th scope="col" class=${kind} aria-sort=${isCurrent ? direction : null}>
+      <th scope="col" class=${kind} data-label=${heading} aria-sort=${isCurrent ? direction : null}>
         ${isSortable ? html`<button type="button" onClick=${sort}>${heading}</button>` : heading}
       </th>
     `;
@@ -277,8 +292,10 @@ export function Dialog({ title, onClose, isWide, children }) {
       opener?.focus();
     };
   }, []);
+  // A dialog that another one has replaced also reports that it has closed.
+  const dismiss = (event) => event.currentTarget.isConnected && onClose();
   return html`
-    <dialog ref=${element} class=${isWide ? "wide" : ""} aria-labelledby=${id} onClose=${onClose}>
+    <dialog ref=${element} class=${isWide ? "wide" : ""} aria-labelledby=${id} onClose=${dismiss}>
       <header>
         <h2 id=${id}>${title}</h2>
         <button type="button" class="plain" aria-label="Close" onClick=${onClose}>✕</button>
@@ -289,6 +306,9 @@ export function Dialog({ title, onClose, isWide, children }) {
 }
 
 export const STAY_OPEN = Symbol("stay open");
+
+/** The second click of a double click was aimed at whatever opened the dialog. */
+const ignoreRepeatedClick = (event) => event.detail > 1 && event.preventDefault();
 
 /** A form that calls `perform`, and closes if that succeeds with a result other than `STAY_OPEN`. */
 export function FormDialog({ title, verb, perform, isDangerous, isBlocked, onClose, children }) {
@@ -302,34 +322,60 @@ export function FormDialog({ title, verb, perform, isDangerous, isBlocked, onClo
         <${ErrorNotice} error=${action.error} isChange />
         <div class="actions end">
           <button type="button" onClick=${onClose}>Cancel</button>
-          <button class=${isDangerous ? "danger" : "primary"} disabled=${action.isRunning || isBlocked}>${verb}</button>
+          <button class=${isDangerous ? "danger" : "primary"} disabled=${action.isRunning || isBlocked}
+            onClick=${ignoreRepeatedClick}>${verb}</button>
         </div>
       </form>
     <//>
   `;
 }
 
-/** Asks before it calls `perform`. With a `phrase`, the user must also type it. */
-export function Confirmation({ phrase, children, ...properties }) {
+/** Whether the first result or error of `usePoll` is still missing. */
+const isLoading = (poll) => poll.data === undefined && !poll.error;
+
+/** Enter in a field that selects or configures something is no answer to the question. */
+const ignoreEnter = (event) => event.key === "Enter" && event.target.matches("input, select") && event.preventDefault();
+
+/**
+ * Asks before it calls `perform`. With a `phrase`, the user must also type it. `isDangerous` is false if nothing is lost or
+ * stopped.
+ */
+export function Confirmation({ phrase, isDangerous = true, isBlocked, children, ...properties }) {
   const [typed, setTyped] = useState("");
   return html`
-    <${FormDialog} ...${properties} isDangerous isBlocked=${phrase !== undefined && typed !== phrase}>
-      ${children}
+    <${FormDialog} ...${properties} isDangerous=${isDangerous} isBlocked=${isBlocked || (phrase !== undefined && typed !== phrase)}>
+      <div class="stack" onKeyDown=${ignoreEnter}>${children}</div>
       ${
         phrase !== undefined &&
         html`<${Field} label="Type the name to confirm">
-          <input autocomplete="off" value=${typed} onInput=${(event) => setTyped(event.currentTarget.value)} />
+          <input autofocus autocomplete="off" placeholder=${phrase} value=${typed}
+            onInput=${(event) => setTyped(event.currentTarget.value)} />
         <//>`
       }
     <//>
   `;
 }
 
-/** A button that opens a `Confirmation`. */
+/**
+ * A `Confirmation` that shows `lead` and then `children(result)` for the result of `preview(signal)`. It cannot be confirmed
+ * before that or an error is shown. It loads the preview again when `keys` change. `isPointless(result)` keeps it blocked.
+ */
+export function PreviewConfirmation({ preview, keys = [], isPointless, lead, children, ...properties }) {
+  const poll = usePoll(preview, keys, null);
+  return html`
+    <${Confirmation} ...${properties} isBlocked=${isLoading(poll) || (poll.data && isPointless?.(poll.data))}>
+      ${lead}
+      <${Loaded} poll=${poll}>${children}<//>
+    <//>
+  `;
+}
+
+/** A button that opens a `Confirmation`, or with a `preview` a `PreviewConfirmation`. */
 export function ConfirmButton(properties) {
   const [isOpen, setOpen] = useState(false);
+  const { verb, preview, isDangerous = true } = properties;
   return html`
-    <button type="button" class="caution" onClick=${() => setOpen(true)}>${properties.verb}…</button>
-    ${isOpen && html`<${Confirmation} ...${properties} onClose=${() => setOpen(false)} />`}
+    <button type="button" class=${isDangerous ? "caution" : ""} onClick=${() => setOpen(true)}>${verb}…</button>
+    ${isOpen && html`<${preview ? PreviewConfirmation : Confirmation} ...${properties} onClose=${() => setOpen(false)} />`}
   `;
 }

@@ -42,6 +42,9 @@ export function visible(text) {
   return text.replace(hidden, (character) => `\\u{${character.codePointAt(0).toString(16)}}`);
 }
 
+/** Makes a sentence of a warning of the broker, which can contain names. Returns null if there is none. */
+export const sentence = (text) => (text ? `${text[0].toUpperCase()}${visible(text.slice(1))}.` : null);
+
 export const clip = (text, length) => visible(text.length > length ? `${text.slice(0, length)}…` : text);
 
 export const sum = (items, value) => items.reduce((total, item) => total + Number(value(item) ?? 0), 0);

@@ -3,26 +3,13 @@
 import assert from "node:assert/strict";
 import { run, until } from "./browser.mjs";
 
-await run(async ({ page, api, send, open, follow, see, seeAll, click, fill, choose, row, dialog }) => {
-  async function submit(verb) {
-    await click(verb, dialog);
-    await dialog.waitFor({ state: "detached" });
-  }
+await run(async ({ page, api, send, open, follow, see, seeAll, click, fill, choose, row, dialog, submit, assertResults }) => {
   /** Also waits until the row has the text `shown`, because the change reorders the table. */
   async function change(name, value, shown = value ?? /^(default|startup)$/) {
     await click(`Change ${name}`);
     await (value === null ? dialog.getByRole("checkbox").check() : fill("Value", value));
     await submit("Save");
     await see(shown, row(name));
-  }
-  /** Calls a function of the console with each list of arguments. An error becomes null. */
-  async function assertResults(module, name, cases) {
-    async function call([module, name, cases]) {
-      const exported = await import(`/console/src/${module}`);
-      const attempt = async (inputs) => exported[name](...inputs);
-      return Promise.all(cases.map(async ([inputs]) => [inputs, await attempt(inputs).catch(() => null)]));
-    }
-    assert.deepEqual(await page.evaluate(call, [module, name, cases]), cases);
   }
 
   await open("topics");
@@ -31,7 +18,7 @@ await run(async ({ page, api, send, open, follow, see, seeAll, click, fill, choo
     [["retention.ms", "1.1s"], "1100"],
     [["retention.ms", "-1"], "-1"],
     [["retention.ms", "9223372036854775807ms"], "9223372036854775807"],
-    [["retention.ms", "7"], null],
+    [["retention.ms", "7"], "7"],
     [["retention.ms", "+7"], null],
     [["retention.ms", "0"], "0"],
     [["retention.bytes", "7"], "7"],
@@ -73,9 +60,6 @@ await run(async ({ page, api, send, open, follow, see, seeAll, click, fill, choo
   await fill("Value", "2 fortnights");
   await click("Save");
   await see("Expected a duration", dialog);
-  await fill("Value", "7");
-  await click("Save");
-  await see("needs a unit", dialog);
   await fill("Value", "36h");
   await submit("Save");
   await change("retention.bytes", "1GiB");
@@ -99,9 +83,12 @@ await run(async ({ page, api, send, open, follow, see, seeAll, click, fill, choo
   await see("group group-z has not processed 50 of them", dialog);
   assert.equal((await settings())["retention.ms"], "129600000");
   await click("Cancel", dialog);
+  await see("Change retention.ms", dialog);
+  await click("Cancel", dialog);
   await click("Change cleanup.policy");
   await choose("Value", "compact,delete");
   await click("Save");
+  await fill("Type the name to confirm", "orders");
   await submit("Save and delete messages");
   await change("cleanup.policy", null);
   await follow("Topics");

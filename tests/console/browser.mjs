@@ -47,6 +47,32 @@ function driver(page, context) {
       until(`${selector} to be ${texts}`, async () =>
         isDeepStrictEqual((await page.locator(selector).allInnerTexts()).map((text) => text.trim()), texts),
       ),
+    /** Confirms the dialog with the button `verb`, and waits until it has closed. */
+    async submit(verb) {
+      await button(verb, page.getByRole("dialog")).click();
+      await page.getByRole("dialog").waitFor({ state: "detached" });
+    },
+    /** Calls a function of the console with each list of arguments. An error becomes null. */
+    async assertResults(module, name, cases) {
+      async function call([module, name, cases]) {
+        const exported = await import(`/console/src/${module}`);
+        const attempt = async (inputs) => exported[name](...inputs);
+        return Promise.all(cases.map(async ([inputs]) => [inputs, await attempt(inputs).catch(() => null)]));
+      }
+      assert.deepEqual(await page.evaluate(call, [module, name, cases]), cases);
+    },
+    /** Lets a share group fail the next `count` messages of a topic permanently, and waits for their dead letters. */
+    async deadLetter(group, topic, count) {
+      const call = async (...request) => (await send(...request)).json();
+      const url = `groups/${encodeURIComponent(group)}`;
+      await until(`${count} dead letters`, async () => {
+        const { messages = [] } = await call("POST", `${url}/messages:fetch`, { topic, lease_ms: 600_000, max_wait_ms: 100 });
+        const receipts = messages.map((message) => message.receipt);
+        const error = "the currency of this payment is not one that the ledger knows";
+        if (receipts.length > 0) await call("POST", `${url}/messages:nack`, { receipts, error_class: "permanent", error });
+        return (await call("GET", `${url}/dead-letters?topic=${topic}`)).dead_letters?.length === count;
+      });
+    },
     follow: (name) => page.getByRole("link", { name, exact: true }).first().click(),
     open: (view, parameters = {}) => page.goto(`${input.url}/#/${view}?${new URLSearchParams(parameters)}`),
     async api(method, path, data, extraHeaders) {

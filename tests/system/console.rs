@@ -125,6 +125,24 @@ fn console_edits_settings_users_acls_and_quotas() {
 
 #[test]
 #[ignore = "requires Chromium"]
+fn console_reads_input_as_meant_or_refuses_it() {
+    run_on_new_broker("typing");
+}
+
+#[test]
+#[ignore = "requires Chromium"]
+fn console_says_what_would_be_lost_and_waits_for_an_answer() {
+    run_on_new_broker("questions");
+}
+
+#[test]
+#[ignore = "requires Chromium"]
+fn console_marks_corrects_and_discards_failures() {
+    run_on_new_broker("failures");
+}
+
+#[test]
+#[ignore = "requires Chromium"]
 fn console_searches_and_traces_messages() {
     run_on_new_broker("search");
 }

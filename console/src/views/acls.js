@@ -17,6 +17,7 @@ import {
   textColumn,
   useFilter,
 } from "../components.js";
+import { visible } from "../format.js";
 import { useForm, usePoll } from "../state.js";
 import { TenantSwitch } from "./users.js";
 
@@ -38,13 +39,33 @@ const NEW_ACL = {
   host: "*",
 };
 
+/** Refuses a resource that the broker would accept, but that matches nothing that the user can have meant. */
+function checkResource({ resource, resource_type, pattern_type }) {
+  const refuse = (problem) => {
+    throw new Error(`The resource "${resource}" ${problem}`);
+  };
+  if (resource === "*" && pattern_type === "literal") return;
+  if (resource.endsWith("*")) {
+    refuse("is no wildcard. For a prefix, omit the * and choose the pattern prefixed. For all names, enter * with the pattern literal");
+  }
+  if (visible(resource) !== resource) refuse("has an invisible character. Type it again");
+  if (resource_type === "topic" && /[^\w.-]/.test(resource)) {
+    refuse("matches no topic. Enter one name or prefix, with characters from a-z A-Z 0-9 . _ -");
+  }
+}
+
 function CreateAcl({ tenant, onChange, onClose }) {
   const [form, bind] = useForm(NEW_ACL);
   const operations = OPERATIONS[form.resource_type];
   const operation = operations.includes(form.operation) ? form.operation : operations[0];
   const isCluster = form.resource_type === "cluster";
-  const acl = { ...form, operation, ...(isCluster && CLUSTER) };
-  const create = () => post(path`v1/tenants/${tenant}/acls`, { acls: [acl] }).then(onChange);
+  async function create() {
+    const trimmed = Object.fromEntries(Object.entries(form).map(([name, text]) => [name, text.trim()]));
+    const acl = { ...trimmed, operation, ...(isCluster && CLUSTER) };
+    checkResource(acl);
+    await post(path`v1/tenants/${tenant}/acls`, { acls: [acl] });
+    onChange();
+  }
   return html`
     <${FormDialog} title="Create an ACL in ${tenant}" verb="Create" perform=${create} onClose=${onClose}>
       <${Field} label="User"><input required autofocus placeholder="a name, or * for all" ...${bind("user")} /><//>

@@ -11,8 +11,12 @@ const TONES = { critical: "bad", warning: "warning" };
 
 export const useFindings = () => usePoll(async (signal) => (await get("v1/attention", { signal })).findings, [], INTERVAL_MS);
 
-/** Renders the parts of a remedy that are in backticks as code. */
-const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
+/** A command in backticks. It may contain further backticks within the quotes of a name. */
+const CODE = /`((?:'[^']*'|\\.|[^`'\\])*)`/;
+
+/** Renders the commands in a remedy as code, exactly as the broker has quoted them. */
+const withCode = (text) =>
+  text.split(CODE).map((part, index) => (index % 2 ? html`<code class="command">${part}</code>` : format.visible(part)));
 
 /** Names the subject of a finding, with a link to the page that shows the cause. */
 function Subject({ finding, identity, may }) {
@@ -25,6 +29,7 @@ function Subject({ finding, identity, may }) {
       ${" on "}<${TopicLink} topic=${topic} tenant=${tenant} />${tenant && ` in tenant ${tenant}`}
     `;
   }
+  if (topic !== null) return html`Topic <${TopicLink} topic=${topic} tenant=${tenant} />${tenant && ` in tenant ${tenant}`}`;
   if (finding.tenant !== null) {
     const label = `Tenant ${finding.tenant}`;
     return may("tenant", "describe") ? html`<a href=${link("tenant", { tenant: finding.tenant })}>${label}</a>` : label;

@@ -146,7 +146,7 @@ function Rebalance({ may }) {
     ${state === "running" ? mayChange && cancellation : preview}
   `;
   const start = () => html`
-    <${ConfirmButton} title="Start a rebalance?" verb="Start rebalance" perform=${() => send("rebalance")}>
+    <${ConfirmButton} title="Start a rebalance?" verb="Start rebalance" isDangerous=${false} perform=${() => send("rebalance")}>
       <p>${planSummary(plan.result)}</p>
     <//>
   `;

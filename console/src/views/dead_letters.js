@@ -8,29 +8,42 @@ import {
   Confirmation,
   Empty,
   ErrorNotice,
+  ExactField,
   Field,
+  IntegerField,
   Loaded,
   Name,
   NotPermitted,
+  PreviewConfirmation,
   Table,
   html,
   numberColumn,
 } from "../components.js";
 import * as format from "../format.js";
+import { applyEdit, joinLines, splitLines } from "../line_endings.js";
 import { usePermissions } from "../permissions.js";
 import { withStoredKey } from "../schemas.js";
 import { isDenied, useAction, useForm, usePoll } from "../state.js";
-import { parseTime } from "../units.js";
+import { parseInteger, parseTime } from "../units.js";
 import { topicsOf } from "./groups.js";
 import { Key, MessageDialog, OffsetButton, keyOf } from "./message.js";
 
 const PAGE_SIZE = 20;
 /** A list truncates keys to 256 bytes, so a key with this many characters may be incomplete. */
 const LISTED_KEY_LENGTH_MIN = 64;
-const REDRIVE_TONES = { running: "accent", paused: "warning", completed: "good" };
+const REDRIVE_TONES = { running: "accent", paused: "warning", completed: "good", nothing_redriven: "warning" };
+/** The tone and the explanation of each status in which a dead letter can no longer be redriven to its group. */
+const FINAL_STATUSES = {
+  redriven: ["good", "It was delivered to the group again."],
+  skipped: ["", "The group has continued without it."],
+  discarded: ["", "It was given up."],
+  obsolete: ["", "The group no longer expects it, for example after a reset."],
+};
 
 const failure = (it, length = 160) =>
-  html`<${Badge}>${it.error_class}<//> <${Name} value=${it.error ?? ""} length=${length} />`;
+  html`<span title=${format.visible(it.error ?? "")}>
+    <${Badge}>${it.error_class}<//> <${Name} value=${it.error ?? ""} length=${length} />
+  </span>`;
 const onlyMessage = ({ partition, offset }) => ({ partition, from_offset: offset, to_offset: BigInt(offset) + 1n });
 
 /** Polls one page of a list whose pages the broker selects. Returns the poll and the controls that select a page. */
@@ -56,25 +69,49 @@ const sortableUnlessPaged = (columns, pager) => (pager ? columns.map((column) =>
 function RedriveDialog({ group, topic, filter, onStart, onClose }) {
   const url = path`v1/groups/${group.group}/redrives`;
   const [form, bind] = useForm({ rate: "100", shadow: "" });
-  const count = usePoll((signal) => post(url, { topic, ...filter, dry_run: true }, { signal }), [], null);
+  const shadow_group = form.shadow.trim() || undefined;
   async function start() {
-    await post(url, { topic, ...filter, rate_per_s: Number(form.rate), shadow_group: form.shadow || undefined });
+    await post(url, { topic, ...filter, rate_per_s: parseInteger(form.rate, "the rate"), shadow_group });
     onStart();
   }
-  const summary = ({ matched, already_redriven, eligible, truncated }) => html`
-    <p>
-      The selection has ${truncated && "at least "}<strong>${format.plural(matched, "dead letter")}</strong>. Already
-      redriven: ${format.count(already_redriven)}. A redrive delivers ${format.count(eligible)} once more, and cannot recall them.
-    </p>
-  `;
   const isShare = group.type === "share";
+  const isPointless = ({ eligible, truncated }) => eligible === 0 && !truncated && isShare && !shadow_group;
+  function summary(counts) {
+    const { matched, already_redriven, eligible, truncated } = counts;
+    const effect = shadow_group
+      ? "The shadow group gets copies, and this group is not affected."
+      : isPointless(counts)
+        ? "None is waiting, so a redrive to this group would deliver nothing."
+        : `A redrive delivers ${format.count(eligible)} once more, and cannot recall them.`;
+    return html`<p>
+      The selection has ${truncated && "at least "}<strong>${format.plural(matched, "dead letter")}</strong>. Already
+      redriven: ${format.count(already_redriven)}. ${effect}
+    </p>`;
+  }
+  const fields = html`
+    <${IntegerField} label="Messages per second" required ...${bind("rate")} />
+    <${Field} label="Deliver copies to a shadow group instead${isShare ? " (optional)" : ""}">
+      <input required=${!isShare} ...${bind("shadow")} />
+    <//>
+  `;
   return html`
-    <${Confirmation} title="Redrive dead letters?" verb="Redrive" perform=${start} onClose=${onClose}>
-      <${Loaded} poll=${count}>${summary}<//>
-      <${Field} label="Messages per second"><input type="number" min="1" max="10000" required ...${bind("rate")} /><//>
-      <${Field} label="Deliver copies to a shadow group instead${isShare ? " (optional)" : ""}">
-        <input required=${!isShare} ...${bind("shadow")} />
-      <//>
+    <${PreviewConfirmation} title="Redrive dead letters?" verb="Redrive" perform=${start} onClose=${onClose} lead=${fields}
+      preview=${(signal) => post(url, { topic, ...filter, dry_run: true }, { signal })} isPointless=${isPointless}>
+      ${summary}
+    <//>
+  `;
+}
+
+/** Counts the waiting dead letters that `filter` selects, and gives them up once the user confirms. */
+function DiscardDialog({ group, topic, filter, onDiscard, onClose }) {
+  const send = (dry_run, signal) => post(path`v1/groups/${group.group}/dead-letters:discard`, { topic, ...filter, dry_run }, { signal });
+  return html`
+    <${PreviewConfirmation} title="Discard dead letters?" verb="Discard" perform=${() => send(false).then(onDiscard)} onClose=${onClose}
+      preview=${(signal) => send(true, signal)} isPointless=${({ discarded }) => discarded === 0}>
+      ${({ discarded }) => html`<p>
+        The group gives up <strong>${format.plural(discarded, "waiting dead letter")}</strong> for good. A discarded message
+        cannot be redriven to this group, and a key that it has paused continues without it.
+      </p>`}
     <//>
   `;
 }
@@ -104,18 +141,18 @@ async function skipMatching(group, body, signal) {
 function SkipMatchingDialog({ group, topic, onSkip, onClose }) {
   const [form, bind] = useForm({ prefix: "", error: "" });
   const body = { topic, key_prefix: form.prefix || undefined, error_contains: form.error || undefined };
-  const count = usePoll((signal) => skipMatching(group, { ...body, dry_run: true }, signal).then((keys) => ({ keys })), [body], null);
+  const fields = html`
+    <${ExactField} label="Key starts with" placeholder="any" ...${bind("prefix")} />
+    <${ExactField} label="Error contains" placeholder="any" ...${bind("error")} />
+  `;
   return html`
-    <${Confirmation} title="Skip the matching dead letters?" verb="Skip messages" onClose=${onClose}
+    <${PreviewConfirmation} title="Skip the matching dead letters?" verb="Skip messages" onClose=${onClose} lead=${fields}
+      preview=${(signal) => skipMatching(group, { ...body, dry_run: true }, signal)} keys=${[body]}
       perform=${() => skipMatching(group, body).then(onSkip)}>
-      <${Field} label="Key starts with"><input placeholder="any" ...${bind("prefix")} /><//>
-      <${Field} label="Error contains"><input placeholder="any" ...${bind("error")} /><//>
-      <${Loaded} poll=${count}>
-        ${({ keys }) => html`<p>
-          The group gives up the dead letters of <strong>${format.plural(keys, "paused key")}</strong>. A skipped message cannot
-          be redriven to this group.
-        </p>`}
-      <//>
+      ${(keys) => html`<p>
+        The group gives up the dead letters of <strong>${format.plural(keys, "paused key")}</strong>. A skipped message cannot
+        be redriven to this group.
+      </p>`}
     <//>
   `;
 }
@@ -125,9 +162,10 @@ function PausedKeys({ group, topic, mayChange, onRedrive }) {
   const [skipped, setSkipped] = useState(null);
   const [isFiltering, setFiltering] = useState(false);
   const skipMany = mayChange && poll.data?.paused.length > 0 && html`<button onClick=${() => setFiltering(true)}>Skip matching…</button>`;
+  const hasDeadLetter = (it) => it.retry_at_ms === null && it.lost === 0;
   const actions = (it) => html`
     <div class="actions end nowrap">
-      ${onRedrive && it.retry_at_ms === null && html`<button onClick=${() => onRedrive(onlyMessage(it))}>Redrive…</button>`}
+      ${onRedrive && hasDeadLetter(it) && html`<button onClick=${() => onRedrive(onlyMessage(it))}>Redrive…</button>`}
       <button class="caution" onClick=${() => setSkipped(it)}>Skip…</button>
     </div>
   `;
@@ -141,12 +179,12 @@ function PausedKeys({ group, topic, mayChange, onRedrive }) {
     return retry_at_ms === null ? "dead-lettered" : `retry at ${format.clock(Number(retry_at_ms))}`;
   };
   const columns = [
-    ["Key", (it) => html`<${Key} message=${{ ...it, topic }} />`, "nowrap", keyOf],
+    ["Key", (it) => html`<${Key} message=${{ ...it, topic }} />`, "key", keyOf],
     numberColumn("Partition", (it) => it.partition, String),
     numberColumn("Offset", (it) => it.offset, format.offset),
     numberColumn("Attempts", (it) => it.attempts, String),
     numberColumn("Waiting", (it) => it.waiting),
-    ["State", state, "nowrap"],
+    ["State", state, "state"],
     ["Last error", (key) => (key.error_class ? failure(key) : "–"), "preview"],
     mayChange && ["Actions", (key) => (key.waits_for ? "–" : actions(key)), "number"],
   ];
@@ -185,22 +223,25 @@ const HISTORY_COLUMNS = [
 
 /** Redrives a dead letter with a text payload that the user has edited. */
 function CorrectionDialog({ group, topic, deadLetter, onCorrect, onClose }) {
-  const [form, bind] = useForm({ payload: deadLetter.payload });
+  const [lines, setLines] = useState(() => splitLines(deadLetter.payload));
+  const edit = ({ currentTarget: { value, selectionEnd } }) => setLines((old) => applyEdit(old, value, selectionEnd));
   const { dead_letter_partition, dead_letter_offset } = deadLetter;
-  const body = { topic, dead_letter_partition, dead_letter_offset, payload: form.payload };
+  const body = { topic, dead_letter_partition, dead_letter_offset, payload: joinLines(lines) };
   return html`
     <${Confirmation} title="Redrive with another payload?" verb="Redrive" onClose=${onClose}
       perform=${() => post(path`v1/groups/${group.group}/dead-letters:correct`, body).then(onCorrect)}>
       <p>The message keeps its id, key and headers. Only this group receives the new payload.</p>
-      <${Field} label="Payload"><textarea rows="10" ...${bind("payload")} /><//>
+      <${Field} label="Payload"><textarea rows="10" spellcheck=${false} value=${lines.text} onInput=${edit} /><//>
     <//>
   `;
 }
 
-function DeadLetterList({ group, topic, filter, onRedrive, onDenied }) {
+/** `changes` counts the discards, each of which reloads the list. */
+function DeadLetterList({ group, topic, filter, changes, onRedrive, onDiscard, onDenied }) {
   // A filtered list scans the dead-letter topic, which counts against the tenant's quota.
   const [poll, pager] = usePagedList(path`v1/groups/${group.group}/dead-letters`, { topic, ...filter }, 5_000);
   useEffect(() => onDenied(isDenied(poll.error)), [poll.error]);
+  useEffect(() => void (changes > 0 && poll.reload()), [changes]);
   const [opened, open] = useState(null);
   const [corrected, setCorrected] = useState(null);
   const mayCorrect = usePermissions({ topic }).data?.("topic", "write") && group.type === "share";
@@ -208,14 +249,19 @@ function DeadLetterList({ group, topic, filter, onRedrive, onDenied }) {
     <div class="actions end nowrap">
       <button onClick=${() => onRedrive(onlyMessage(it))}>Redrive…</button>
       ${mayCorrect && typeof it.payload === "string" && html`<button onClick=${() => setCorrected(it)}>Correct…</button>`}
+      <button class="caution" onClick=${() => onDiscard(onlyMessage(it))}>Discard…</button>
     </div>
   `;
-  const status = (it) => (it.redriven ? html`<${Badge} tone="good">redriven<//>` : onRedrive && actions(it));
+  function status(it) {
+    if (!it.status || it.status === "waiting") return onRedrive ? actions(it) : html`<${Badge}>${it.status ?? "unknown"}<//>`;
+    const [tone, explanation] = FINAL_STATUSES[it.status] ?? [];
+    return html`<span title=${explanation}><${Badge} tone=${tone}>${it.status}<//></span>`;
+  }
   const columns = [
     numberColumn("Partition", (it) => it.partition, String),
     ["Offset", (it) => html`<${OffsetButton} message=${it} onOpen=${open} />`, "number", (it) => it.offset],
-    ["Key", (it) => html`<${Key} message=${it} />`, "nowrap", keyOf],
-    ["Failed", (it) => format.time(it.failed_ms), "nowrap", (it) => it.failed_ms],
+    ["Key", (it) => html`<${Key} message=${it} />`, "key", keyOf],
+    ["Failed", (it) => format.time(it.failed_ms), "time", (it) => it.failed_ms],
     numberColumn("Attempts", (it) => it.attempts, String),
     ["Last error", (it) => failure(it), "preview"],
     [onRedrive ? "Actions" : "State", status, "number"],
@@ -245,6 +291,8 @@ function DeadLetterList({ group, topic, filter, onRedrive, onDenied }) {
 
 function DeadLetterSearch({ group, topic, onRedrive, onDenied }) {
   const [filter, setFilter] = useState({});
+  const [discarded, setDiscarded] = useState(null);
+  const [changes, setChanges] = useState(0);
   const [form, bind] = useForm({ key: "", errorClass: "", from: "" });
   async function* scan() {
     let page_token;
@@ -260,12 +308,16 @@ function DeadLetterSearch({ group, topic, onRedrive, onDenied }) {
     setFilter(await withStoredKey(topic, typed, scan));
   });
   const isFiltered = Object.values(filter).some((value) => value !== undefined);
-  const redrive = html`<button onClick=${() => onRedrive(filter)}>Redrive ${isFiltered ? "matching" : "all"}…</button>`;
+  const extent = isFiltered ? "matching" : "all";
+  const actions = html`
+    <button onClick=${() => onRedrive(filter)}>Redrive ${extent}…</button>
+    <button class="caution" onClick=${() => setDiscarded(filter)}>Discard ${extent}…</button>
+  `;
   return html`
     <${Card} title="Dead letters" note="Open an offset to see the message and its attempt history"
-      actions=${onRedrive && redrive}>
+      actions=${onRedrive && actions}>
       <form class="fields" onSubmit=${search.run}>
-        <${Field} label="Key"><input placeholder="any" ...${bind("key")} /><//>
+        <${ExactField} label="Key" placeholder="any" ...${bind("key")} />
         <${Field} label="Error class">
           <select ...${bind("errorClass")}>
             <option value="">any</option>
@@ -277,7 +329,12 @@ function DeadLetterSearch({ group, topic, onRedrive, onDenied }) {
       </form>
       <${ErrorNotice} error=${search.error} />
       <${DeadLetterList} key=${JSON.stringify(filter)} group=${group} topic=${topic} filter=${filter}
-        onRedrive=${onRedrive} onDenied=${onDenied} />
+        changes=${changes} onRedrive=${onRedrive} onDiscard=${setDiscarded} onDenied=${onDenied} />
+      ${
+        discarded &&
+        html`<${DiscardDialog} group=${group} topic=${topic} filter=${discarded} onDiscard=${() => setChanges(changes + 1)}
+        onClose=${() => setDiscarded(null)} />`
+      }
     <//>
   `;
 }
@@ -303,7 +360,7 @@ function Redrives({ group, topic, mayChange, poll }) {
     html`<${RedriveControls} redrive=${it} change=${change} onCancel=${() => setCanceled(it)} />`;
   const columns = [
     ["Started", (it) => format.time(it.created_ms), "nowrap", (it) => it.created_ms],
-    ["State", (it) => html`<${Badge} tone=${REDRIVE_TONES[it.state]}>${it.state}<//>`],
+    ["State", (it) => html`<${Badge} tone=${REDRIVE_TONES[it.state]}>${it.state.replace("_", " ")}<//>`],
     ["Delivers to", (it) => html`<${Name} value=${it.shadow_group ?? it.group} />`],
     numberColumn("Rate", (it) => it.rate_per_s, format.rate),
     numberColumn("Redriven", progress("redriven")),

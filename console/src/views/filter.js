@@ -1,10 +1,11 @@
 // The form that selects messages for a search, a trace or the live tail. Its values are parameters of the page's URL.
 
-import { useRef, useState } from "../../vendor/hooks.js";
-import { Choice, ErrorNotice, Field, html } from "../components.js";
+import { useRef } from "../../vendor/hooks.js";
+import { ApiError } from "../api.js";
+import { Choice, ErrorNotice, ExactField, Field, html } from "../components.js";
 import { withKeyInTopic } from "../schemas.js";
 import { link, useAction, useForm } from "../state.js";
-import { parseTime } from "../units.js";
+import { isLocalTime, parseTime, withZone } from "../units.js";
 
 /** The label and the placeholder of each parameter. */
 const FIELDS = {
@@ -16,6 +17,10 @@ const FIELDS = {
   from: ["From", "1h, or 2026-01-31 12:00"],
   to: ["Until", "no limit"],
 };
+
+/** The fields that are compared with the data of messages, in which a space counts. The others are trimmed. */
+const EXACT_FIELDS = ["key", "id", "text"];
+const TIME_FIELDS = ["from", "to"];
 
 export const MESSAGE_FIELDS = ["key", "id", "header", "text", "from", "to"];
 
@@ -36,28 +41,50 @@ const toFilter = ({ key, encoding, id, header, text, from, to }) => ({
 
 export const hasFilter = (parameters) => MESSAGE_FIELDS.some((name) => parameters[name]);
 
+/** The parameter for the text in a field. A time gets its zone, so that the URL selects the same messages everywhere. */
+function toParameter(name, text) {
+  if (EXACT_FIELDS.includes(name)) return text;
+  return TIME_FIELDS.includes(name) ? withZone(text.trim()) : text.trim();
+}
+
+/** Like `toFilter`, for a URL that may have been written elsewhere. It fails as the broker does for an invalid filter. */
+function filterOfUrl(parameters) {
+  try {
+    const local = TIME_FIELDS.map((name) => parameters[name] ?? "").find(isLocalTime);
+    if (local) throw new Error(`The time ${local} in the URL has no zone. Add one, or submit the form to use yours`);
+    return hasFilter(parameters) ? toFilter(parameters) : undefined;
+  } catch (error) {
+    throw new ApiError(400, { title: error.message });
+  }
+}
+
 /** Returns a function that resolves to the filter of `parameters`, if any. All pages need the same one, so it is built once. */
 export function useMessageFilter(topic, parameters) {
-  const [typed] = useState(() => (hasFilter(parameters) ? toFilter(parameters) : undefined));
   const stored = useRef();
-  return async (options) => (stored.current ??= await withKeyInTopic(topic.name, typed, options));
+  return async (options) => (stored.current ??= await withKeyInTopic(topic.name, filterOfUrl(parameters), options));
 }
 
 function Form({ parameters, fields, verb, validate, onRepeat }) {
   const initial = Object.fromEntries(fields.map((name) => [name, parameters[name] ?? ""]));
   const [form, bind] = useForm({ ...initial, encoding: parameters.encoding ?? "text" });
   const submit = useAction(() => {
-    toFilter(form);
-    validate?.(form);
-    const filled = Object.entries(form).filter(([name, value]) => (name === "encoding" ? value !== "text" : value));
+    const values = Object.fromEntries(Object.entries(form).map(([name, text]) => [name, toParameter(name, text)]));
+    toFilter(values);
+    validate?.(values);
+    const filled = Object.entries(values).filter(([name, value]) => (name === "encoding" ? value !== "text" : value));
     const target = link("topic", { topic: parameters.topic, tab: parameters.tab, ...Object.fromEntries(filled) });
     if (target === link("topic", parameters)) onRepeat?.();
     else location.hash = target;
   });
   function field(name) {
     const [label, placeholder] = FIELDS[name];
+    const input = { placeholder, spellcheck: false, ...bind(name) };
     return html`
-      <${Field} label=${label}><input placeholder=${placeholder} spellcheck=${false} ...${bind(name)} /><//>
+      ${
+        EXACT_FIELDS.includes(name)
+          ? html`<${ExactField} label=${label} ...${input} />`
+          : html`<${Field} label=${label}><input ...${input} /><//>`
+      }
       ${name === "key" && html`<${Choice} label="Key format" options=${["text", "base64"]} ...${bind("encoding")} />`}
     `;
   }

@@ -1,6 +1,6 @@
 // One group: its lag and members, and the tabs for dead letters and resets.
 
-import { patch, path, request } from "../api.js";
+import { get, patch, path, request } from "../api.js";
 import { Chart } from "../chart.js";
 import {
   Badge,
@@ -22,7 +22,7 @@ import * as format from "../format.js";
 import { usePermissions } from "../permissions.js";
 import { link, otherTenant, usePoll } from "../state.js";
 import { DeadLetters } from "./dead_letters.js";
-import { EMPTY_NOTE, FALLING_BEHIND, catchUp, describeGroup, shareTotal } from "./groups.js";
+import { EMPTY_NOTE, FALLING_BEHIND, catchUp, describeGroup, isPaused, lostMessages, shareTotal } from "./groups.js";
 import { Reset } from "./reset.js";
 
 const SHARE_COLUMNS = [
@@ -35,7 +35,7 @@ const SHARE_COLUMNS = [
 
 function Lag({ group, tenant, time }) {
   const isShare = group.type === "share";
-  const expired = format.sum(group.partitions, (partition) => partition.expired_records);
+  const expired = lostMessages(group);
   const unknown = group.partitions.filter((partition) => partition.lag_records == null).length;
   const lag = group.lag_records;
   const stats = [
@@ -91,12 +91,12 @@ function Members({ group }) {
 }
 
 function PauseButton({ group, onChange }) {
-  const isPaused = group.partitions.some(({ share }) => share?.stall === "paused");
-  const settings = { "corelog.paused": isPaused ? null : "true" };
-  const verb = isPaused ? "Resume" : "Pause";
+  const resumes = isPaused(group);
+  const settings = { "corelog.paused": resumes ? null : "true" };
+  const verb = resumes ? "Resume" : "Pause";
   const perform = () => patch(path`v1/groups/${group.group}/settings`, { settings }).then(onChange);
   return html`
-    <${ConfirmButton} title="${verb} this group?" verb="${verb} group" perform=${perform}>
+    <${ConfirmButton} title="${verb} this group?" verb="${verb} group" isDangerous=${!resumes} perform=${perform}>
       <p>While the group is paused, its workers receive no messages, and can still settle those that they hold.</p>
     <//>
   `;
@@ -123,22 +123,19 @@ export function Group({ parameters, identity }) {
     await request("DELETE", path`v1/groups/${name}`);
     location.hash = link("groups");
   }
-  const lag = poll.data?.lag_records;
-  const backlog = lag == null ? "an unknown number of messages" : `up to ${format.plural(lag, "message")}`;
+  const lead = html`<p>This deletes the offsets, delivery state and settings of <strong><${Name} value=${name} /></strong>.</p>`;
   const deletion = html`
-    <${ConfirmButton} title="Delete this group?" verb="Delete group" perform=${remove}>
-      ${lag !== 0 && html`<${Notice} tone="warning">The group has not processed ${backlog}.<//>`}
-      <p>
-        This deletes the offsets, delivery state and settings of <strong><${Name} value=${name} /></strong>. Its dead
-        letters can then no longer be listed or redriven.
-      </p>
+    <${ConfirmButton} title="Delete this group?" verb="Delete group" perform=${remove} lead=${lead}
+      preview=${(signal) => get(path`v1/groups/${name}/deletion-preview`, { signal })}>
+      ${({ warning }) => warning && html`<${Notice} tone="warning">${format.sentence(warning)}<//>`}
     <//>
   `;
   const pausing =
     poll.data?.type === "share" &&
     may?.("group", "alter_configs") &&
     html`<${PauseButton} group=${poll.data} onChange=${poll.reload} />`;
-  const actions = html`<${Badge}>${poll.data?.type} group<//>${pausing}${may?.("group", "delete") && deletion}`;
+  const paused = poll.data && isPaused(poll.data) && html`<${Badge} tone="warning">paused<//>`;
+  const actions = html`<${Badge}>${poll.data?.type} group<//>${paused}${pausing}${may?.("group", "delete") && deletion}`;
   const href = (tab) => link("group", { group: name, tenant, tab });
   const content = (Content) => html`
     <${Loaded} poll=${poll}>

@@ -23,6 +23,18 @@ const READERS_INTERVAL_MS = 60_000;
 /** A Kafka consumer commits every five seconds by default, so a younger lag has no meaningful trend. */
 const COMMIT_INTERVAL_MS = 5_000;
 
+/** The labels of the stalls that a list marks. The others are short steps of a change. */
+const STALLS = {
+  paused: "paused",
+  failed_message: "stopped by a failure",
+  gap: "stopped at a gap",
+  outage: "backing off",
+  dead_letter_rate: "stalled",
+  dead_letter_topic: "stalled",
+  state_limit: "stalled",
+  unreadable: "stalled",
+};
+
 export const FALLING_BEHIND = "falling behind";
 export const EMPTY_NOTE = "A group is Empty if it has no members. HTTP clients can consume without joining.";
 
@@ -41,6 +53,29 @@ export function catchUp(group) {
   if (net_records_per_s == null) return "measuring…";
   return net_records_per_s < 0 ? FALLING_BEHIND : "not catching up";
 }
+
+export const isPaused = (group) => group.partitions.some(({ share }) => share?.stall === "paused");
+export const lostMessages = (group) => format.sum(group.partitions, (partition) => partition.expired_records);
+
+/** What keeps messages from a group, as `[tone, text]` with the worst first. */
+function troubles(group) {
+  const lost = lostMessages(group);
+  const stalls = new Set(group.partitions.map(({ share }) => STALLS[share?.stall]).filter(Boolean));
+  return [...(lost > 0 ? [["bad", `${format.plural(lost, "message")} lost`]] : []), ...[...stalls].map((text) => ["warning", text])];
+}
+
+const troubleBadges = (group) => troubles(group).map(([tone, text]) => html`<${Badge} tone=${tone}>${text}<//>`);
+
+/** Ascending, this puts the groups with lost messages first, and then those that have stopped. */
+const severity = (group) => ["bad", "warning", undefined].indexOf(troubles(group)[0]?.[0]);
+
+/** The state of a group, with the troubles of `part(group)`. */
+const stateColumn = (part = (group) => group) => [
+  "State",
+  (group) => html`<div class="actions"><span>${group.state}</span>${troubleBadges(part(group))}</div>`,
+  "",
+  (group) => `${severity(part(group))} ${group.state}`,
+];
 
 export const GroupLink = ({ group, tenant, tab = "lag", length }) =>
   html`<a href=${link("group", { group, tenant, tab })}><${Name} value=${group} length=${length} /></a>`;
@@ -77,10 +112,7 @@ function GroupTable({ groups, tenant, tab, columns, empty }) {
 }
 
 const TOPICS_COLUMN = textColumn("Topics", (group) => format.clip(topicsOf(group).join(", "), 60));
-const STATE_COLUMNS = [
-  textColumn("State", (group) => group.state, "nowrap"),
-  numberColumn("Members", (group) => group.members.length),
-];
+const MEMBERS_COLUMN = numberColumn("Members", (group) => group.members.length);
 
 /** The groups that read one topic, with their lag on it. */
 export function TopicGroups({ topic }) {
@@ -89,7 +121,8 @@ export function TopicGroups({ topic }) {
   const partitions = (group) => group.partitions.filter((partition) => partition.topic === name);
   const total = (field) => (group) => format.total(partitions(group), (partition) => partition[field]);
   const columns = [
-    ...STATE_COLUMNS,
+    stateColumn((group) => ({ partitions: partitions(group) })),
+    MEMBERS_COLUMN,
     numberColumn("Lag", total("lag_records"), format.orUnknown(format.count)),
     numberColumn("Estimated size", total("lag_bytes"), format.bytes),
   ];
@@ -127,7 +160,8 @@ export function Groups(page) {
   const tenant = page.parameters.tenant ?? page.identity.tenant;
   const columns = [
     TOPICS_COLUMN,
-    ...STATE_COLUMNS,
+    stateColumn(),
+    MEMBERS_COLUMN,
     numberColumn("Lag", (group) => group.lag_records, format.orUnknown(format.count)),
     numberColumn("Oldest message", (group) => group.lag_ms, format.duration),
     ["Catch-up time", catchUp, "number", (group) => (catchUp(group) === FALLING_BEHIND ? Infinity : group.catch_up_ms)],
@@ -144,6 +178,7 @@ export function DeadLetterGroups(page) {
   const paused = (keys) => (keys > 0 ? html`<${Badge} tone="warning">${count(keys)}<//>` : count(keys));
   const columns = [
     TOPICS_COLUMN,
+    stateColumn(),
     numberColumn("Retrying", total("retrying"), count),
     numberColumn("Paused keys", total("paused_keys"), paused),
     numberColumn("Dead-lettered", total("dead_lettered"), count),

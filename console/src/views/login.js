@@ -13,7 +13,7 @@ export function Login({ onLogin, onCancel }) {
   const [form, bind] = useForm({ method: "password", user: "", password: "", token: "" });
   const login = useAction(async () => {
     const authorization =
-      form.method === "token" ? `Bearer ${form.token.trim()}` : `Basic ${base64(`${form.user}:${form.password}`)}`;
+      form.method === "token" ? `Bearer ${form.token.trim()}` : `Basic ${base64(`${form.user.trim()}:${form.password}`)}`;
     await get("v1/whoami", { authorization });
     onLogin(authorization);
   });

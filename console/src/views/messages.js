@@ -2,9 +2,10 @@
 
 import { useEffect, useRef, useState } from "../../vendor/hooks.js";
 import { get, path, post } from "../api.js";
-import { Badge, Card, ErrorNotice, Field, Loaded, Warnings, html } from "../components.js";
+import { Badge, Card, ErrorNotice, IntegerField, Loaded, Warnings, html } from "../components.js";
 import * as format from "../format.js";
-import { isDenied, link, useForm, usePoll } from "../state.js";
+import { isDenied, link, useAction, useForm, usePoll } from "../state.js";
+import { parseInteger } from "../units.js";
 import { FilterForm, MESSAGE_FIELDS, hasFilter, useMessageFilter } from "./filter.js";
 import { MessageTable, describeError } from "./message.js";
 
@@ -49,22 +50,18 @@ async function readNewest(topic, states, signal) {
   return { messages: pages.flatMap((page) => page.messages).sort(newestFirst), warnings };
 }
 
-function Position({ topic, partition, offset, onSubmit }) {
+function Position({ partition, offset, onSubmit }) {
   const [form, bind] = useForm({ partition, offset });
-  const submit = (event) => {
-    event.preventDefault();
-    onSubmit(form.partition, form.partition && form.offset);
-  };
+  const submit = useAction(() =>
+    form.partition ? onSubmit(String(parseInteger(form.partition, "the partition")), form.offset) : onSubmit("", ""),
+  );
   return html`
-    <form class="fields" onSubmit=${submit}>
-      <${Field} label="Partition">
-        <input type="number" min="0" max=${topic.partitions - 1} placeholder="all" ...${bind("partition")} />
-      <//>
-      <${Field} label="From offset">
-        <input inputmode="numeric" pattern="[0-9]+" placeholder="newest" disabled=${!form.partition} ...${bind("offset")} />
-      <//>
+    <form class="fields" onSubmit=${submit.run}>
+      <${IntegerField} label="Partition" placeholder="all" ...${bind("partition")} />
+      <${IntegerField} label="From offset" size="20" pattern="[0-9]+" placeholder="newest" disabled=${!form.partition} ...${bind("offset")} />
       <button class="primary">Show</button>
     </form>
+    <${ErrorNotice} error=${submit.error} />
   `;
 }
 
@@ -102,7 +99,7 @@ export function Browser({ topic, parameters }) {
   const note = partition ? `Partition ${partition}, in offset order` : "The newest messages of each partition";
   return html`
     <${Card} title="Messages" note=${note}>
-      <${Position} key="${partition}/${offset}" topic=${topic} partition=${partition} offset=${offset} onSubmit=${show} />
+      <${Position} key="${partition}/${offset}" partition=${partition} offset=${offset} onSubmit=${show} />
       <${Loaded} poll=${poll}>${content}<//>
     <//>
   `;

@@ -1,16 +1,16 @@
 // The form that publishes one message.
 
 import { path, post } from "../api.js";
-import { Card, ErrorNotice, Field, Notice, html, isMirrored } from "../components.js";
+import { Card, ErrorNotice, ExactField, Field, IntegerField, Notice, html, isMirrored } from "../components.js";
 import * as format from "../format.js";
 import { link, useAction, useForm } from "../state.js";
-import { parseDuration } from "../units.js";
+import { parseDuration, parseInteger } from "../units.js";
 import { parsePairs } from "./topics.js";
 
 function toMessage(form) {
   return {
     message_key: form.key || undefined,
-    partition: form.partition ? Number(form.partition) : undefined,
+    partition: form.partition ? parseInteger(form.partition, "the partition") : undefined,
     delay_ms: form.delay ? parseDuration(form.delay) : undefined,
     headers: parsePairs(form.headers, ":").map(([name, value]) => ({ name, value })),
     ...(form.encoding === "base64"
@@ -34,10 +34,8 @@ export function Publish({ topic, may }) {
     <${Card} title="Publish a message">
       <form class="stack" onSubmit=${publish.run}>
         <div class="fields">
-          <${Field} label="Key"><input placeholder="none" ...${bind("key")} /><//>
-          <${Field} label="Partition">
-            <input type="number" min="0" max=${topic.partitions - 1} placeholder="by key" ...${bind("partition")} />
-          <//>
+          <${ExactField} label="Key" placeholder="none" ...${bind("key")} />
+          <${IntegerField} label="Partition" placeholder="by key" ...${bind("partition")} />
           <${Field} label="Delay for share groups">
             <input placeholder="none, or 30s, 2h" ...${bind("delay")} />
           <//>

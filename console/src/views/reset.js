@@ -5,14 +5,20 @@ import { path, post } from "../api.js";
 import { Card, ConfirmButton, ErrorNotice, Field, Name, Notice, Table, html, numberColumn } from "../components.js";
 import * as format from "../format.js";
 import { useAction, useForm } from "../state.js";
-import { parseTime } from "../units.js";
+import { parseInteger, parseTime } from "../units.js";
 import { topicsOf } from "./groups.js";
+
+/** A leading zero shows that the comma before it separates thousands. */
+function parsePartitions(text) {
+  if (/,0\d/.test(text)) throw new Error(`Expected partitions such as 0, 1, 1000, but found "${text}"`);
+  return text.trim() ? text.split(",").map((item) => parseInteger(item, "each partition")) : undefined;
+}
 
 function toRequest({ topic, target, time, offset, partitions }) {
   let to = target;
   if (target === "time") to = { time_ms: parseTime(time) };
   if (target === "offset") to = { offset: BigInt(offset) };
-  return { topic, to, partitions: partitions.match(/\d+/g)?.map(Number) };
+  return { topic: topic.trim(), to, partitions: parsePartitions(partitions) };
 }
 
 const movement = (it) => (it.previous_offset === null ? 0 : format.distance(it.previous_offset, it.offset));
@@ -45,8 +51,12 @@ const RANGE_COLUMNS = [
   numberColumn("High watermark", (it) => it.high_watermark, format.offset),
 ];
 
+/** What a dry run says that the reset would drop or deliver again. */
+const consequenceNotice = ({ consequences }) =>
+  consequences && html`<${Notice} tone="warning">${format.sentence(consequences)}<//>`;
+
 /** The signs of running consumers that are not members. The broker refuses a reset only if there are members. */
-const warningNotices = ({ warnings = [] }) => warnings.map((text) => html`<${Notice} tone="warning">${text}<//>`);
+const warningNotices = ({ warnings = [] }) => warnings.map((text) => html`<${Notice} tone="warning">${format.visible(text)}<//>`);
 
 export function Reset({ group, onChange }) {
   const topics = topicsOf(group);
@@ -65,17 +75,18 @@ export function Reset({ group, onChange }) {
     onChange();
   }
   const retained = preview.error?.problem?.retained;
-  const confirmation = ({ body, offsets, skipped_messages: skipped }) => html`
-    <${ConfirmButton} title="Reset the offsets?" verb="Reset offsets" perform=${apply}>
-      ${warningNotices(preview.result)}
-      ${skipped > 0 && html`<${Notice} tone="warning">This skips up to ${format.plural(skipped, "message")} that the group has not processed.<//>`}
-      <p>
-        The group <strong><${Name} value=${group.group} /></strong> will have ${summary(offsets)} of ${body.topic}.
-      </p>
-      ${body.to === "latest" && html`<p>Messages that were published after the preview are also skipped.</p>`}
-      ${body.to.time_ms !== undefined && html`<p>Messages that were published after the preview, but before that time, are also skipped.</p>`}
-      ${group.type === "share" && html`<p>The reset discards the group's leases, retries and paused keys.</p>`}
+  // The group may have changed since the preview, so the question repeats the dry run.
+  const confirmation = ({ body }) => html`
+    <${ConfirmButton} title="Reset the offsets?" verb="Reset offsets" perform=${apply} preview=${() => send({ ...body, dry_run: true })}>
+      ${(current) => effects(body, current)}
     <//>
+  `;
+  const effects = (body, current) => html`
+    ${warningNotices(current)}
+    ${consequenceNotice(current)}
+    <p>The group <strong><${Name} value=${group.group} /></strong> will have ${summary(current.offsets)} of ${body.topic}.</p>
+    ${body.to === "latest" && html`<p>Messages that were published after the preview are also skipped.</p>`}
+    ${body.to.time_ms !== undefined && html`<p>Messages that were published after the preview, but before that time, are also skipped.</p>`}
   `;
   return html`
     <${Card} title="Reset offsets" note="A preview changes nothing">
@@ -105,7 +116,7 @@ export function Reset({ group, onChange }) {
           html`<${Field} label="Offset"><input inputmode="numeric" pattern="[0-9]+" required ...${bind("offset")} /><//>`
         }
         <${Field} label="Partitions">
-          <input pattern="[0-9]+(, *[0-9]+)*" placeholder="all, or 0, 1, 2" ...${bind("partitions")} />
+          <input placeholder="all, or 0, 1, 2" ...${bind("partitions")} />
         <//>
         <button class="primary" disabled=${preview.isRunning}>Preview</button>
       </form>
@@ -116,6 +127,7 @@ export function Reset({ group, onChange }) {
       preview.result &&
       html`<${Card} title="Preview" note=${summary(preview.result.offsets)} actions=${confirmation(preview.result)}>
       ${warningNotices(preview.result)}
+      ${consequenceNotice(preview.result)}
       <${Table} columns=${COLUMNS} rows=${preview.result.offsets} />
     <//>`
     }

@@ -6,8 +6,10 @@ import {
   Badge,
   Card,
   Choice,
+  Confirmation,
   Field,
   FormDialog,
+  IntegerField,
   Loaded,
   Name,
   Notice,
@@ -18,9 +20,10 @@ import {
   useFilter,
 } from "../components.js";
 import { useForm, usePoll } from "../state.js";
-import { formatSetting, parseSetting, settingHint } from "../units.js";
+import { formatSetting, parseInteger, parseSetting, settingHint } from "../units.js";
 
 const INTERVAL_MS = 5_000;
+const RETENTION_WAIT = "corelog.retention.wait";
 const VALUE_NAMES = new Map([
   ["", "empty"],
   ["9223372036854775807", "no limit"],
@@ -34,7 +37,8 @@ function useChoices(schema, name) {
 
 /**
  * Edits `setting`, which is `{ name, value, description }`, and calls `save` with the plain value. If `removal` labels that
- * choice, the user can also save null. If `warn(value)` resolves to a warning, the user must confirm it.
+ * choice, the user can also save null. If `warn(value)` resolves to `{ warnings, deletesFrom }` with a warning, another dialog
+ * asks. `deletesFrom` is the topic that loses messages, if any, and the user must type its name.
  */
 export function ValueDialog({ setting, schema, removal, save, warn, onClose, children }) {
   const { name, value, description } = setting;
@@ -43,21 +47,30 @@ export function ValueDialog({ setting, schema, removal, save, warn, onClose, chi
   const isRemoved = isChecked && Boolean(removal);
   const choices = useChoices(schema, name);
   const [asked, ask] = useState(null);
-  const entered = isRemoved ? null : form.value;
-  // A warning applies only to the value that it was given for.
-  const warning = asked?.entered === entered && asked?.warning;
   async function perform() {
     const chosen = isRemoved ? null : parseSetting(name, form.value);
-    const consequence = !warning && (await warn?.(chosen));
-    if (!consequence) return save(chosen);
-    ask({ entered, warning: consequence });
+    const consequences = await warn?.(chosen);
+    if (!consequences?.warnings.length) return save(chosen);
+    ask({ chosen, ...consequences });
     return STAY_OPEN;
+  }
+  if (asked) {
+    const { chosen, warnings, deletesFrom } = asked;
+    const title = chosen === null ? `Reset ${name}?` : `Set ${name} to ${formatSetting(name, chosen) || "the empty value"}?`;
+    // The focus is on the warning or on the field for the name, where a repeated Enter does nothing.
+    return html`
+      <${Confirmation} title=${title} verb=${deletesFrom ? "Save and delete messages" : "Save anyway"} phrase=${deletesFrom}
+        isDangerous=${Boolean(deletesFrom)} perform=${() => save(chosen).then(onClose)} onClose=${() => ask(null)}>
+        <div class="stack" tabindex="-1" autofocus=${!deletesFrom}>
+          ${warnings.map((warning) => html`<${Notice} tone="warning">${warning}<//>`)}
+        </div>
+      <//>
+    `;
   }
   const input = { ...bind("value"), disabled: isRemoved };
   const hint = settingHint(name);
   return html`
-    <${FormDialog} title="Change ${name}" verb=${warning ? "Save and delete messages" : "Save"} perform=${perform}
-      isDangerous=${Boolean(warning)} onClose=${onClose}>
+    <${FormDialog} title="Change ${name}" verb="Save" perform=${perform} onClose=${onClose}>
       ${description && html`<p>${description}</p>`}
       ${children}
       ${
@@ -72,7 +85,6 @@ export function ValueDialog({ setting, schema, removal, save, warn, onClose, chi
           <input type="checkbox" checked=${isChecked} onChange=${() => setChecked(!isChecked)} />${removal}
         </label>`
       }
-      ${warning && html`<${Notice} tone="warning">${warning}<//>`}
     <//>
   `;
 }
@@ -113,6 +125,16 @@ function SettingsCard({ poll, note, editor }) {
   `;
 }
 
+/** Whether retention waits for the topic's groups, and would stop doing so once `name` has `value`. */
+function endsWait(settings, name, value) {
+  const [wait, retention] = [RETENTION_WAIT, "retention.ms"].map((wanted) => settings.find((it) => it.name === wanted));
+  if (wait?.value !== "true") return false;
+  // Unless it is set, the wait depends on whether the topic has its own retention time. Without a limit, nothing expires.
+  if (name === retention.name) return wait.is_default && value !== null && value !== "-1";
+  if (name !== wait.name) return false;
+  return value === "false" || (value === null && !retention.is_default && retention.value !== "-1");
+}
+
 export function TopicSettings({ topic, may }) {
   const url = path`v1/topics/${topic.name}`;
   async function load(signal) {
@@ -120,24 +142,33 @@ export function TopicSettings({ topic, may }) {
     return settings.map((setting) => ({ ...setting, source: setting.is_default ? "default" : "topic" }));
   }
   const poll = usePoll(load, [], INTERVAL_MS);
+  async function warn(name, value) {
+    const [loss, settings] = await Promise.all([describeLoss(topic.name, { settings: { [name]: value } }), load()]);
+    const remedy = name === RETENTION_WAIT ? "" : ` To keep the wait, first set ${RETENTION_WAIT} to true.`;
+    const wait = `Retention will no longer wait for groups, and will delete messages that they have not finished.${remedy}`;
+    return { warnings: [loss, endsWait(settings, name, value) && wait].filter(Boolean), deletesFrom: loss ? topic.name : undefined };
+  }
   const editor = (setting, onClose) => html`
     <${ValueDialog} setting=${setting} schema="TopicSettingChanges" removal=${!setting.is_default && "Use the default"}
       save=${(value) => patch(url, { settings: { [setting.name]: value } }).then(poll.reload)}
-      warn=${(value) => describeLoss(topic.name, { settings: { [setting.name]: value } })} onClose=${onClose} />
+      warn=${(value) => warn(setting.name, value)} onClose=${onClose} />
   `;
   return html`<${SettingsCard} poll=${poll} note="The values in effect" editor=${may("topic", "alter_configs") && editor} />`;
 }
 
 function ClusterSettingDialog({ setting, onChange, onClose }) {
   const [form, bind] = useForm({ broker: "" });
-  const broker = form.broker === "" ? undefined : Number(form.broker);
-  const isStored =
-    broker === undefined ? setting.source === "cluster" : setting.overrides.some((own) => own.broker === broker);
-  const save = (value) => patch("v1/cluster/config", { settings: { [setting.name]: value }, broker }).then(onChange);
+  const typed = form.broker.trim();
+  const isStored = typed ? setting.overrides.some((own) => String(own.broker) === typed) : setting.source === "cluster";
+  async function save(value) {
+    const broker = typed ? parseInteger(typed, "the broker") : undefined;
+    await patch("v1/cluster/config", { settings: { [setting.name]: value }, broker });
+    onChange();
+  }
   return html`
     <${ValueDialog} setting=${setting} schema="ClusterSettingChanges" removal=${isStored && "Remove the stored value"}
       save=${save} onClose=${onClose}>
-      ${setting.per_broker && html`<${Field} label="Broker"><input type="number" min="0" placeholder="all" ...${bind("broker")} /><//>`}
+      ${setting.per_broker && html`<${IntegerField} label="Broker" placeholder="all" ...${bind("broker")} />`}
     <//>
   `;
 }

@@ -109,11 +109,15 @@ const QUOTA_COLUMNS = [
 
 function QuotaDialog({ tenant, row: { quota, limit, used }, onChange, onClose }) {
   async function save(value) {
-    if (value !== null && !/^\d+$/.test(value)) throw new Error(`Expected a whole number, but found "${value}"`);
+    if (value !== null && !/^\d+$/.test(value)) throw new Error(`Expected a whole number without separators, but found "${value}"`);
     await patch(path`v1/tenants/${tenant.name}/quotas`, { [quota]: value === null ? null : BigInt(value) });
     onChange();
   }
-  const warn = (value) => value && Number(value) < used && `The tenant already uses ${formatter(quota)(used)}.`;
+  function warn(value) {
+    if (!/^\d+$/.test(value) || !(Number(value) < used)) return null;
+    const effect = "Nothing is deleted, but requests that need more are delayed or refused.";
+    return { warnings: [`The tenant already uses ${formatter(quota)(used)}. ${effect}`] };
+  }
   return html`
     <${ValueDialog} setting=${{ name: quota, value: String(limit ?? "") }} removal=${limit != null && "Remove the limit"}
       save=${save} warn=${warn} onClose=${onClose} />

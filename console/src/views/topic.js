@@ -124,12 +124,6 @@ const TABS = [
 const MirrorNotice = () =>
   html`<${Notice}>This topic is a read-only mirror. It rejects publishes until it is promoted.<//>`;
 
-/** What the deletion of the topic would delete. */
-function Loss({ topic }) {
-  const poll = usePoll(async () => ({ loss: await describeLoss(topic, {}) }), [topic], null);
-  return html`<${Loaded} poll=${poll}>${({ loss }) => loss && html`<${Notice} tone="warning">${loss}<//>`}<//>`;
-}
-
 export function Topic({ parameters }) {
   const name = parameters.topic;
   const previous = useRef();
@@ -146,10 +140,11 @@ export function Topic({ parameters }) {
     await request("DELETE", path`v1/topics/${name}`);
     location.hash = link("topics");
   }
+  const lead = html`<p>This deletes <strong><${Name} value=${name} length=${400} /></strong> and all of its messages permanently.</p>`;
   const deletion = html`
-    <${ConfirmButton} title="Delete this topic?" verb="Delete topic" phrase=${name} perform=${remove}>
-      <p>This deletes <strong><${Name} value=${name} length=${400} /></strong> and all of its messages permanently.</p>
-      <${Loss} topic=${name} />
+    <${ConfirmButton} title="Delete this topic?" verb="Delete topic" phrase=${name} perform=${remove} lead=${lead}
+      preview=${() => describeLoss(name, {})}>
+      ${(loss) => loss && html`<${Notice} tone="warning">${loss}<//>`}
     <//>
   `;
   const href = (tab) => link("topic", { topic: name, tab });

@@ -5,8 +5,10 @@ import { list, post } from "../api.js";
 import {
   Badge,
   Card,
+  Choice,
   Field,
   FormDialog,
+  IntegerField,
   Loaded,
   Page,
   Table,
@@ -20,11 +22,19 @@ import {
 } from "../components.js";
 import * as format from "../format.js";
 import { link, otherTenant, useForm, usePoll } from "../state.js";
-import { formatSetting, parseSetting } from "../units.js";
+import { formatSetting, parseInteger, parseSetting } from "../units.js";
 import { GroupLink, omissionNote, useReaders } from "./groups.js";
 import { TenantSwitch } from "./users.js";
 
 const LISTED_GROUPS_MAX = 3;
+const ORDER = "corelog.order";
+/** What each order means for a share group. */
+const ORDERS = {
+  none: "While a message is retried, later ones proceed. For independent jobs.",
+  key: "While a message is retried, later ones of its key wait. For the events of an account or a device.",
+  partition: "While a message is retried, its whole partition waits. For order across keys.",
+  version: "Later messages proceed, and each has a version. For sinks that ignore a write with an older version.",
+};
 
 /** Parses the nonempty lines of `text` as pairs. */
 export function parsePairs(text, separator) {
@@ -37,19 +47,30 @@ export function parsePairs(text, separator) {
 }
 
 function CreateTopic({ onClose }) {
-  const [form, bind] = useForm({ name: "", partitions: "1", settings: "" });
+  const [form, bind] = useForm({ name: "", partitions: "1", order: "none", settings: "" });
   async function create() {
-    const pairs = parsePairs(form.settings, "=").map(([name, value]) => [name, parseSetting(name, value)]);
-    await post("v1/topics", { name: form.name, partitions: Number(form.partitions), settings: Object.fromEntries(pairs) });
-    location.hash = link("topic", { topic: form.name });
+    const name = form.name.trim();
+    const pairs = parsePairs(form.settings, "=").map(([setting, value]) => [setting, parseSetting(setting, value)]);
+    const settings = Object.fromEntries(pairs);
+    if (form.order !== "none" && (settings[ORDER] ??= form.order) !== form.order) {
+      throw new Error(`The order is ${form.order}, but the settings have ${ORDER}=${settings[ORDER]}. Remove that line`);
+    }
+    await post("v1/topics", { name, partitions: parseInteger(form.partitions, "the partitions"), settings });
+    location.hash = link("topic", { topic: name });
   }
   return html`
     <${FormDialog} title="Create a topic" verb="Create" perform=${create} onClose=${onClose}>
       <${Field} label="Name"><input required autofocus ...${bind("name")} /><//>
-      <${Field} label="Partitions"><input type="number" min="1" required ...${bind("partitions")} /><//>
+      <${IntegerField} label="Partitions" required ...${bind("partitions")} />
+      <${Choice} label="Order" options=${Object.keys(ORDERS)} ...${bind("order")} />
+      <p class="muted">${ORDERS[form.order]}</p>
       <${Field} label="Settings, one per line">
-        <textarea rows="3" placeholder="retention.ms=7d" ...${bind("settings")}></textarea>
+        <textarea rows="3" placeholder="corelog.retry.max.attempts=5" ...${bind("settings")}></textarea>
       <//>
+      ${
+        /^\s*retention\.ms\s*=/m.test(form.settings) &&
+        html`<p class="muted">With retention.ms, retention waits for slow groups only if you add corelog.retention.wait=true.</p>`
+      }
     <//>
   `;
 }

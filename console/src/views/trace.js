@@ -45,9 +45,10 @@ function Event({ kind, at_ms, attempt, error_class, error }) {
   `;
 }
 
+/** The broker quotes the command and escapes its control characters. A further escape would change the names in it. */
 const Remedy = ({ description, command }) => html`
   <p class="muted small"><${Name} value=${description} length=${1000} /></p>
-  <pre class="command" tabindex="0">${format.visible(command)}</pre>
+  <pre class="command" tabindex="0">${command}</pre>
 `;
 
 /** Cancels a delayed message for one group. */

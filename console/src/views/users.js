@@ -66,7 +66,7 @@ function CreateUser({ identity, may, onChange, onClose }) {
   const role = roles.includes(form.role) ? form.role : "user";
   const isOperator = may("cluster", "alter_tenants");
   const create = () =>
-    post("v1/users", { name: form.name, tenant: form.tenant, role, password: passwordOf(form) }).then(onChange);
+    post("v1/users", { name: form.name.trim(), tenant: form.tenant, role, password: passwordOf(form) }).then(onChange);
   return html`
     <${FormDialog} title="Create a user" verb="Create" perform=${create} onClose=${onClose}>
       <${Field} label="Name"><input required autofocus autocomplete="off" ...${bind("name")} /><//>
