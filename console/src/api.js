@@ -92,10 +92,13 @@ export const get = (url, options) => request("GET", url, options);
 export const post = (url, body, options) => request("POST", url, { ...options, body });
 export const patch = (url, body) => request("PATCH", url, { body });
 
-/** Returns the warning for `change`, which is a body of `messages:preview-deletion`, or null if it deletes nothing. */
-export async function describeLoss(topic, change) {
-  const { warning } = await post(path`v1/topics/${topic}/messages:preview-deletion`, change);
-  return sentence(warning);
+/**
+ * Describes `change`, which is a body of `messages:preview-deletion`. `loss` is the warning, or null if it deletes nothing now.
+ * `endsWait` is whether retention would no longer wait for groups.
+ */
+export async function previewDeletion(topic, change) {
+  const { warning, ends_wait } = await post(path`v1/topics/${topic}/messages:preview-deletion`, change);
+  return { loss: sentence(warning), endsWait: ends_wait };
 }
 
 let schemas;

@@ -66,14 +66,14 @@ await run(async ({ page, api, open, follow, see, click, fill, choose, button, di
   await see("Loading", dialog);
   assert(await button("Delete group", dialog).isDisabled());
   answer.resolve();
-  await see(/2 dead letters/, dialog);
+  await see("gives up 2 dead letters", dialog);
   await click("Cancel", dialog);
 
   await follow("Reset offsets");
   await page.getByLabel("Reset to").selectOption("latest");
   await click("Preview");
   await click("Reset offsets…");
-  await see(/2 dead letters/, dialog);
+  await see("the keys of 2 dead letters", dialog);
   await click("Cancel", dialog);
 
   // Neither change deletes a message now, but each ends the wait for groups.

@@ -189,7 +189,7 @@ await run(async ({ page, api, send, open, follow, see, click, fill, card, dialog
 
   await open("group", { group: "billing" });
   await click("Delete group…");
-  await see(/60 \D*messages/, dialog);
+  await see("has not processed up to 60 messages", dialog);
   assert.equal(await committed(), 0);
   await click("Delete group", dialog);
   await page.getByRole("heading", { name: "Groups", exact: true }).waitFor();

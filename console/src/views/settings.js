@@ -1,7 +1,7 @@
 // The settings of a topic and of the cluster, and the dialog that changes one value.
 
 import { useState } from "../../vendor/hooks.js";
-import { describeLoss, get, getSchemas, patch, path } from "../api.js";
+import { get, getSchemas, patch, path, previewDeletion } from "../api.js";
 import {
   Badge,
   Card,
@@ -37,7 +37,7 @@ function useChoices(schema, name) {
 
 /**
  * Edits `setting`, which is `{ name, value, description }`, and calls `save` with the plain value. If `removal` labels that
- * choice, the user can also save null. If `warn(value)` resolves to `{ warnings, deletesFrom }` with a warning, another dialog
+ * choice, the user can also save null. If `warn(value)` resolves to a warning `{ text, deletesFrom }`, another dialog
  * asks. `deletesFrom` is the topic that loses messages, if any, and the user must type its name.
  */
 export function ValueDialog({ setting, schema, removal, save, warn, onClose, children }) {
@@ -49,21 +49,19 @@ export function ValueDialog({ setting, schema, removal, save, warn, onClose, chi
   const [asked, ask] = useState(null);
   async function perform() {
     const chosen = isRemoved ? null : parseSetting(name, form.value);
-    const consequences = await warn?.(chosen);
-    if (!consequences?.warnings.length) return save(chosen);
-    ask({ chosen, ...consequences });
+    const warning = await warn?.(chosen);
+    if (!warning) return save(chosen);
+    ask({ chosen, ...warning });
     return STAY_OPEN;
   }
   if (asked) {
-    const { chosen, warnings, deletesFrom } = asked;
+    const { chosen, text, deletesFrom } = asked;
     const title = chosen === null ? `Reset ${name}?` : `Set ${name} to ${formatSetting(name, chosen) || "the empty value"}?`;
     // The focus is on the warning or on the field for the name, where a repeated Enter does nothing.
     return html`
       <${Confirmation} title=${title} verb=${deletesFrom ? "Save and delete messages" : "Save anyway"} phrase=${deletesFrom}
         isDangerous=${Boolean(deletesFrom)} perform=${() => save(chosen).then(onClose)} onClose=${() => ask(null)}>
-        <div class="stack" tabindex="-1" autofocus=${!deletesFrom}>
-          ${warnings.map((warning) => html`<${Notice} tone="warning">${warning}<//>`)}
-        </div>
+        <div tabindex="-1" autofocus=${!deletesFrom}><${Notice} tone="warning">${text}<//></div>
       <//>
     `;
   }
@@ -125,16 +123,6 @@ function SettingsCard({ poll, note, editor }) {
   `;
 }
 
-/** Whether retention waits for the topic's groups, and would stop doing so once `name` has `value`. */
-function endsWait(settings, name, value) {
-  const [wait, retention] = [RETENTION_WAIT, "retention.ms"].map((wanted) => settings.find((it) => it.name === wanted));
-  if (wait?.value !== "true") return false;
-  // Unless it is set, the wait depends on whether the topic has its own retention time. Without a limit, nothing expires.
-  if (name === retention.name) return wait.is_default && value !== null && value !== "-1";
-  if (name !== wait.name) return false;
-  return value === "false" || (value === null && !retention.is_default && retention.value !== "-1");
-}
-
 export function TopicSettings({ topic, may }) {
   const url = path`v1/topics/${topic.name}`;
   async function load(signal) {
@@ -143,10 +131,11 @@ export function TopicSettings({ topic, may }) {
   }
   const poll = usePoll(load, [], INTERVAL_MS);
   async function warn(name, value) {
-    const [loss, settings] = await Promise.all([describeLoss(topic.name, { settings: { [name]: value } }), load()]);
+    const { loss, endsWait } = await previewDeletion(topic.name, { settings: { [name]: value } });
+    // The broker's warning of a loss also says whether the wait ends.
+    if (loss) return { text: loss, deletesFrom: topic.name };
     const remedy = name === RETENTION_WAIT ? "" : ` To keep the wait, first set ${RETENTION_WAIT} to true.`;
-    const wait = `Retention will no longer wait for groups, and will delete messages that they have not finished.${remedy}`;
-    return { warnings: [loss, endsWait(settings, name, value) && wait].filter(Boolean), deletesFrom: loss ? topic.name : undefined };
+    return endsWait && { text: `Retention will no longer wait for groups, and will delete messages that they have not finished.${remedy}` };
   }
   const editor = (setting, onClose) => html`
     <${ValueDialog} setting=${setting} schema="TopicSettingChanges" removal=${!setting.is_default && "Use the default"}

@@ -116,7 +116,7 @@ function QuotaDialog({ tenant, row: { quota, limit, used }, onChange, onClose })
   function warn(value) {
     if (!/^\d+$/.test(value) || !(Number(value) < used)) return null;
     const effect = "Nothing is deleted, but requests that need more are delayed or refused.";
-    return { warnings: [`The tenant already uses ${formatter(quota)(used)}. ${effect}`] };
+    return { text: `The tenant already uses ${formatter(quota)(used)}. ${effect}` };
   }
   return html`
     <${ValueDialog} setting=${{ name: quota, value: String(limit ?? "") }} removal=${limit != null && "Remove the limit"}

@@ -1,7 +1,7 @@
 // One topic: its partitions and hot keys, and the tabs for its messages, groups and settings.
 
 import { useRef } from "../../vendor/hooks.js";
-import { describeLoss, get, path, request } from "../api.js";
+import { get, path, previewDeletion, request } from "../api.js";
 import { Chart } from "../chart.js";
 import {
   Badge,
@@ -143,8 +143,8 @@ export function Topic({ parameters }) {
   const lead = html`<p>This deletes <strong><${Name} value=${name} length=${400} /></strong> and all of its messages permanently.</p>`;
   const deletion = html`
     <${ConfirmButton} title="Delete this topic?" verb="Delete topic" phrase=${name} perform=${remove} lead=${lead}
-      preview=${() => describeLoss(name, {})}>
-      ${(loss) => loss && html`<${Notice} tone="warning">${loss}<//>`}
+      preview=${() => previewDeletion(name, {})}>
+      ${({ loss }) => loss && html`<${Notice} tone="warning">${loss}<//>`}
     <//>
   `;
   const href = (tab) => link("topic", { topic: name, tab });
