@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { run, until } from "./browser.mjs";
 
-await run(async ({ page, api, open, follow, see, click, fill, choose, button, dialog, submit, deadLetter }) => {
+await run(async ({ page, api, open, follow, see, click, fill, button, dialog, submit, deadLetter }) => {
   const changes = [];
   page.on("request", (request) => {
     const isPreview = request.url().endsWith("preview-deletion") || request.postDataJSON()?.dry_run;
@@ -84,13 +84,12 @@ await run(async ({ page, api, open, follow, see, click, fill, choose, button, di
   await click("Save");
   await see(ending, dialog);
   await submit("Save anyway");
-  await click("Change corelog.retention.wait");
-  await choose("Value", "true");
-  await submit("Save");
+  await api("PATCH", "topics/jobs", { settings: { "corelog.retention.wait": "true" } });
+  await page.reload();
   await click("Change retention.ms");
   await fill("Value", "8d");
   await submit("Save");
-  await page.reload();
+  await see("8d");
   await click("Change corelog.retention.wait");
   await dialog.getByRole("checkbox").check();
   await click("Save");
