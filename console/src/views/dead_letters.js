@@ -102,12 +102,28 @@ function RedriveDialog({ group, topic, filter, onStart, onClose }) {
   `;
 }
 
+/** Repeats a request with each `next_page_token`, and returns all responses. */
+async function postPages(address, body, signal) {
+  const pages = [];
+  do {
+    pages.push(await post(address, { ...body, page_token: pages.at(-1)?.next_page_token }, { signal }));
+  } while (pages.at(-1).next_page_token);
+  return pages;
+}
+
 /** Counts the waiting dead letters that `filter` selects, and gives them up once the user confirms. */
 function DiscardDialog({ group, topic, filter, onDiscard, onClose }) {
-  const send = (dry_run, signal) => post(path`v1/groups/${group.group}/dead-letters:discard`, { topic, ...filter, dry_run }, { signal });
+  const send = (body, signal) => postPages(path`v1/groups/${group.group}/dead-letters:discard`, { topic, ...filter, ...body }, signal);
+  // The confirmation covers no message that fails after the count.
+  const [to_ms, setEnd] = useState(filter.to_ms);
+  const count = async (signal) => {
+    const pages = await send({ dry_run: true }, signal);
+    setEnd(Math.max(0, ...pages.map((page) => page.last_failed_ms + 1)));
+    return { discarded: pages.reduce((sum, page) => sum + page.discarded, 0) };
+  };
   return html`
-    <${PreviewConfirmation} title="Discard dead letters?" verb="Discard" perform=${() => send(false).then(onDiscard)} onClose=${onClose}
-      preview=${(signal) => send(true, signal)} isPointless=${({ discarded }) => discarded === 0}>
+    <${PreviewConfirmation} title="Discard dead letters?" verb="Discard" perform=${() => send({ to_ms }).then(onDiscard)} onClose=${onClose}
+      preview=${count} isPointless=${({ discarded }) => discarded === 0}>
       ${({ discarded }) => html`<p>
         The group gives up <strong>${format.plural(discarded, "waiting dead letter")}</strong> for good. A discarded message
         cannot be redriven to this group, and a key that it has paused continues without it.
@@ -127,14 +143,8 @@ async function skip(group, topic, paused) {
 
 /** Sends `keys:skip-matching` for every page, and returns the number of keys in the responses. */
 async function skipMatching(group, body, signal) {
-  let count = 0;
-  let page_token;
-  do {
-    const page = await post(path`v1/groups/${group.group}/keys:skip-matching`, { ...body, page_token }, { signal });
-    count += page.paused.length;
-    page_token = page.next_page_token;
-  } while (page_token);
-  return count;
+  const pages = await postPages(path`v1/groups/${group.group}/keys:skip-matching`, body, signal);
+  return pages.reduce((sum, page) => sum + page.paused.length, 0);
 }
 
 /** Counts the paused keys that a filter selects, and skips their dead letters once the user confirms. */
