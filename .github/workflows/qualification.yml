@@ -42,10 +42,6 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/setup
-      - uses: actions/setup-go@v6
-        with:
-          go-version-file: tests/clients/go/go.mod
-          cache: false
       - uses: actions/setup-java@v5
         with:
           distribution: temurin

@@ -17,6 +17,10 @@ runs:
       with:
         node-version: 26
         package-manager-cache: false
+    - uses: actions/setup-go@v6
+      with:
+        go-version-file: tests/clients/go/go.mod
+        cache: false
     - shell: bash
       run: |
         rustup component add clippy rustfmt
