@@ -9,7 +9,7 @@
 //! 3. `record_bytes` is the sum over all objects.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
@@ -17,7 +17,7 @@ use corelog_batch::BatchHeader;
 use minicbor::{Decode, Encode};
 
 use super::{ObjectId, ObjectState, PayloadRef, Ticket, object_id};
-use crate::encoding::{decode, encode};
+use crate::encoding::encode;
 use crate::fairness::SharedLimit;
 use crate::ids::{Offset, PartitionId, TenantId, TopicId};
 use crate::invariants::{Checker, invariant, invariant_eq};
@@ -232,7 +232,7 @@ impl Table {
         }
     }
 
-    /// The record values to append.
+    /// The encoded entries to append.
     pub fn take_unwritten(&mut self) -> impl Iterator<Item = Vec<u8>> {
         core::mem::take(&mut self.unwritten).into_iter().map(|id| {
             let object = self.get(id).cloned();
@@ -242,11 +242,7 @@ impl Table {
 
     /// Applies a batch of the log.
     pub fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<Replayed, String> {
-        replay_values(header, batch, |value| {
-            let Entry { id, object } = decode(value).map_err(|error| error.to_string())?;
-            self.apply(id, object);
-            Ok(())
-        })
+        replay_values(header, batch, |Entry { id, object }| self.apply(id, object))
     }
 
     pub fn check_invariants(&self, checker: &mut Checker) {

@@ -5,17 +5,19 @@
 //! they are committed, and drops it if an append fails or leadership ends. [`Snapshots`] keeps the log short.
 
 mod snapshots;
+mod values;
 
 use alloc::boxed::Box;
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt::Debug;
 use core::ops::Range;
 
 use bytes::Bytes;
-use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, HEADER_BYTES, record_refs};
+use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions};
 
 pub use self::snapshots::{Part, Progress, Replayed, Snapshots, StateSize};
+pub(crate) use self::values::replay_values;
 use crate::context::Counters;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, RequestId};
 use crate::invariants::Checker;
@@ -199,10 +201,13 @@ impl<M: StateMachine> StateContext<'_, M> {
         });
     }
 
-    /// Appends a record for each value, in as many batches as they need.
-    pub fn append_values(&mut self, values: impl Iterator<Item = Vec<u8>>) {
+    /// Appends a record for each encoded entry, in as many batches as they need.
+    pub fn append_values(&mut self, entries: impl Iterator<Item = Vec<u8>>) {
         let timestamp_ms = i64::try_from(self.now.wall.0).unwrap_or(0);
-        let mut values = values.peekable();
+        let level = self.image.feature_level();
+        let mut values = entries
+            .map(|entry| values::to_value(entry, level))
+            .peekable();
         while values.peek().is_some() {
             let mut builder = BatchBuilder::new(BatchOptions {
                 batch_bytes_max: usize::MAX,
@@ -224,20 +229,4 @@ impl<M: StateMachine> StateContext<'_, M> {
     pub fn snapshot_if_due(&mut self, size: StateSize) {
         self.snapshots.begin_if_due(size, self.now.monotonic);
     }
-}
-
-/// Passes each value in a batch from [`StateContext::append_values`] to `apply`.
-pub(crate) fn replay_values(
-    header: &BatchHeader,
-    batch: &[u8],
-    mut apply: impl FnMut(&[u8]) -> Result<(), String>,
-) -> Result<Replayed, String> {
-    for record in record_refs(header, batch.get(HEADER_BYTES..).unwrap_or_default()) {
-        let record = record.map_err(|error| error.to_string())?;
-        apply(record.value.unwrap_or_default())?;
-    }
-    Ok(Replayed {
-        bytes: batch.len(),
-        ..Replayed::default()
-    })
 }

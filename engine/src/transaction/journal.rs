@@ -7,7 +7,7 @@
 //! 1. `memory` is charged the size of every id.
 
 use alloc::collections::{BTreeMap, BTreeSet};
-use alloc::string::{String, ToString};
+use alloc::string::String;
 use alloc::vec::Vec;
 use core::ops::Bound;
 
@@ -15,7 +15,7 @@ use corelog_batch::BatchHeader;
 use minicbor::{Decode, Encode};
 
 use super::{Participant, TransactionState};
-use crate::encoding::{decode, encode};
+use crate::encoding::encode;
 use crate::fairness::SharedLimit;
 use crate::ids::{Producer, ProducerId, TenantId, TransactionSerial};
 use crate::invariants::{Checker, invariant_eq};
@@ -186,16 +186,13 @@ impl Journal {
         }
     }
 
-    /// The record values to append.
+    /// The encoded entries to append.
     pub fn take_unwritten(&mut self) -> impl Iterator<Item = Vec<u8>> {
         self.unwritten.drain(..)
     }
 
     pub fn replay(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<Replayed, String> {
-        replay_values(header, batch, |value| {
-            self.apply(decode(value).map_err(|error| error.to_string())?);
-            Ok(())
-        })
+        replay_values(header, batch, |entry| self.apply(entry))
     }
 
     pub fn check_invariants(&self, checker: &mut Checker) {

@@ -121,6 +121,26 @@ fn references_survive_forwarding() {
 }
 
 #[test]
+fn catalog_with_a_record_of_an_unknown_version_is_unavailable_and_deletes_nothing() {
+    let mut broker = broker();
+    let upload = open(&mut broker, 1);
+    let path = put(&mut broker, &upload);
+    let log = catalog_for(broker.core.image(), 1).unwrap();
+    // The value is the byte 7.
+    broker.append(log, &[1], 1).unwrap();
+    broker.restart(|_| {});
+    assert_eq!(
+        publish(&mut broker, LOG, &upload),
+        Err(Rejection::CatalogUnavailable)
+    );
+    // An empty catalog would take the object for an orphan.
+    broker.advance_ms(10 * (TTL_MS + GRACE_MS));
+    assert!(broker.objects.contains_key(&path));
+    let reports = std::format!("{:?}", broker.reports);
+    assert!(reports.contains("format version 7"), "{reports}");
+}
+
+#[test]
 fn only_a_stored_upload_of_the_topic_is_published() {
     let mut broker = broker();
     let upload = open(&mut broker, 1);

@@ -410,6 +410,20 @@ fn coordinator_is_unavailable_until_a_failed_read_succeeds() {
 }
 
 #[test]
+fn coordinator_with_a_record_of_an_unknown_version_is_unavailable() {
+    let mut broker = broker();
+    init(&mut broker, None).unwrap();
+    let log = coordinator_of(broker.core.image(), TenantId::ZERO, ID).unwrap();
+    // The value is the byte 7.
+    broker.append(log, &[1], 1).unwrap();
+    broker.restart(|_| {});
+    broker.advance_ms(2_000);
+    assert_eq!(init(&mut broker, None), Err(Rejection::StorageError));
+    let reports = std::format!("{:?}", broker.reports);
+    assert!(reports.contains("format version 7"), "{reports}");
+}
+
+#[test]
 fn commit_is_atomic_whenever_the_broker_crashes() {
     for steps in 0..12 {
         let mut broker = broker();
