@@ -1,13 +1,11 @@
-//! A broker reopens a data directory that uses every stored format, also one that a release has written, and refuses one
-//! of an unsupported version.
+//! The logs and the metadata of a standalone broker, and the refusal of a data directory of an unsupported version.
 //!
 //! The directory has batches in every codec, closed segments, a clean-shutdown checkpoint followed by more writes and
-//! a SIGKILL, a deleted topic, producer state, group offsets, a tenant with users, an ACL and a quota, a share group with a
-//! paused key and a pending retry, a tiered topic, a large payload, transactions, a compacted topic, a journal and cluster
-//! settings. It contains its object store. Nothing that the tests check may expire, because the archives are kept for years.
+//! a SIGKILL, a deleted topic, producer state, group offsets, a tenant with users, an ACL and a quota, a compacted topic,
+//! a journal and cluster settings.
 
-use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -15,22 +13,15 @@ use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef};
 use corelog_harness::access::Access;
 use corelog_harness::broker::{Broker, Options, binary};
-use corelog_harness::scratch::{Scratch, repository};
+use corelog_harness::scratch::Scratch;
 use corelog_harness::{http, kafka, message_api, wait};
-use corelog_steps::kafka::transactions::Producer;
 use corelog_wire::{CreatableTopic, CreatableTopicConfig, CreateTopicsRequest, ErrorCode};
-use flate2::Compression;
-use flate2::read::GzDecoder;
-use flate2::write::GzEncoder;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
-
-/// The directory with an archive for each release.
-const ARCHIVES: &str = "tests/data/directories";
+use serde_json::json;
 
 /// The writes that a broker acknowledged.
 #[derive(Default, Serialize, Deserialize)]
-struct Manifest {
+pub struct Manifest {
     /// Batches as they were published, by topic, partition and offset.
     #[serde(with = "pairs")]
     batches: BTreeMap<(String, i32, i64), Bytes>,
@@ -153,26 +144,20 @@ fn create_topics(kafka: &mut kafka::Connection, segment_bytes: &str) {
     }
 }
 
-fn start(data: &Path) -> Broker {
+/// Starts a broker with these further arguments.
+pub fn start(data: &Path, arguments: Vec<String>) -> Broker {
     Broker::start(Options {
         data_directory: Some(data.to_owned()),
         is_cluster_member: true,
-        arguments: [
-            "--journal-partitions-min=1",
-            "--journal-bytes-per-core=1MiB",
-        ]
-        .map(String::from)
-        .into(),
+        arguments,
         ..Options::default()
     })
     .unwrap()
 }
 
-/// Populates a data directory in two broker runs. The first ends with a clean shutdown and the
-/// second with SIGKILL.
-fn populate_directory(data: &Path) -> Manifest {
+/// Populates a data directory, with a clean shutdown halfway.
+pub fn populate(broker: &mut Broker) -> Manifest {
     let mut manifest = Manifest::default();
-    let mut broker = start(data);
     let mut kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
     create_topics(&mut kafka, "262144");
     let producer = kafka.init_producer().unwrap();
@@ -209,8 +194,7 @@ fn populate_directory(data: &Path) -> Manifest {
             let mut http = http::Connection::open(&broker.http_address()).unwrap();
             let deleted = http.request("DELETE", "/v1/topics/gone", b"").unwrap();
             assert_eq!(deleted.status, 204);
-            populate_transactions(&broker);
-            populate_compacted_topic(&broker);
+            populate_compacted_topic(broker);
             assert!(broker.stop().unwrap().success());
             broker.restart().unwrap();
             kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
@@ -225,10 +209,14 @@ fn populate_directory(data: &Path) -> Manifest {
     message_api::commit(&mut http, "http-readers", "rolled", &messages).unwrap();
     let key = ("http-readers".to_owned(), "rolled".to_owned(), 0);
     manifest.offsets.insert(key, messages.len() as i64);
-    manifest.tenant = Some(Box::new(populate_tenant(&broker)));
-    populate_share_group(&broker);
-    populate_object_store(&broker);
-    populate_config(&broker);
+    manifest.tenant = Some(Box::new(populate_tenant(broker)));
+    populate_config(broker);
+    manifest
+}
+
+/// Kills the broker while a batch is only in its journal.
+pub fn kill_with_journal(broker: &mut Broker, manifest: &mut Manifest) {
+    let mut kafka = broker.kafka().unwrap();
     let journaled = || broker.counter("corelog_journal_appends_total").unwrap();
     wait::until("a batch is in the journal", || {
         let before = journaled();
@@ -237,7 +225,6 @@ fn populate_directory(data: &Path) -> Manifest {
         journaled() > before
     });
     broker.kill9().unwrap();
-    manifest
 }
 
 fn populate_config(broker: &Broker) {
@@ -249,95 +236,6 @@ fn populate_config(broker: &Broker) {
         let response = http.request("PATCH", "/v1/cluster/config", change.to_string().as_bytes());
         assert_eq!(response.unwrap().status, 200);
     }
-}
-
-/// Asserts that restarts have kept the stored settings and that there is no upgrade to finalize.
-fn assert_config(broker: &Broker) {
-    let metric = |name| broker.counter(name).unwrap();
-    assert_eq!(metric("corelog_stored_settings"), 2);
-    let mut http = broker.http().unwrap();
-    let response = http.request("POST", "/v1/cluster/upgrade:finalize", b"");
-    assert_eq!(response.unwrap().status, 200);
-    assert_eq!(metric("corelog_cluster_upgrade_pending"), 0);
-}
-
-/// Leases the next message of the topic `jobs`, which must have this payload, and settles and returns it.
-fn process_job(http: &mut http::Connection, payload: &str, verb: &str, mut body: Value) -> Value {
-    let fetch =
-        json!({ "topic": "jobs", "lease_ms": 600_000, "max_messages": 1, "max_wait_ms": 500 });
-    let message = wait::for_value(payload, || {
-        http.post("/v1/groups/workers/messages:fetch", &fetch)
-            .ok()?["messages"]
-            .get(0)
-            .cloned()
-    });
-    assert_eq!(message["payload"], payload);
-    body["receipts"] = json!([message["receipt"]]);
-    http.post(&format!("/v1/groups/workers/messages:{verb}"), &body)
-        .unwrap();
-    message
-}
-
-/// The payloads of the topic `archive`. Only the first is above the inline limit.
-fn archived_payloads() -> [Vec<u8>; 5] {
-    [(1, 300_000), (2, 40_000), (3, 40_000), (4, 40_000), (5, 10)]
-        .map(|(byte, size)| vec![byte; size])
-}
-
-fn populate_object_store(broker: &Broker) {
-    let mut http = broker.http().unwrap();
-    let settings = json!({
-        "retention.ms": "-1",
-        "segment.bytes": "65536",
-        "remote.storage.enable": "true",
-        "local.retention.bytes": "1",
-    });
-    http.post(
-        "/v1/topics",
-        &json!({ "name": "archive", "partitions": 1, "settings": settings }),
-    )
-    .unwrap();
-    for payload in archived_payloads() {
-        let response = http.request_with(
-            "POST",
-            "/v1/topics/archive/messages:publish",
-            "content-type: application/octet-stream\r\n",
-            &payload,
-        );
-        assert!(response.unwrap().status < 300);
-    }
-    wait::for_value("the first segments to be remote only", || {
-        let topic = http
-            .request("GET", "/v1/topics/archive", &[])
-            .ok()?
-            .json()
-            .ok()?;
-        (topic["partition_states"][0]["remote"]["local_start_offset"] == 3).then_some(())
-    });
-}
-
-fn assert_object_store(broker: &Broker) {
-    let mut http = broker.http().unwrap();
-    for (offset, payload) in archived_payloads().into_iter().enumerate() {
-        let path = format!("/v1/topics/archive/partitions/0/messages/{offset}");
-        let response = http.request_with("GET", &path, "accept: application/octet-stream\r\n", &[]);
-        assert!(response.unwrap().body == payload, "offset {offset}");
-    }
-}
-
-fn populate_transactions(broker: &Broker) {
-    let topic = json!({ "name": "orders", "partitions": 1, "settings": { "retention.ms": "-1" } });
-    broker.http().unwrap().post("/v1/topics", &topic).unwrap();
-    let steps = "init write/12 offset/5 commit/5 write/12 offset/5 abort/5 write/12 offset/5";
-    Producer::new(&[broker.kafka_address()], "payer", 0).run(steps);
-}
-
-/// Asserts that the open transaction is aborted, by its timeout or by the new producer.
-fn assert_transactions(broker: &Broker) {
-    assert_eq!(
-        Producer::new(&[broker.kafka_address()], "payer", 0).run("init"),
-        "new | Empty, stable 6/6, records [1], offset 2"
-    );
 }
 
 /// Publishes the values `from..from + 4` of one key, and waits until compaction has removed the first of them.
@@ -392,81 +290,6 @@ fn assert_compacted_topic(broker: &Broker) {
     assert!(
         offsets[0] == 0 && offsets[1] > 5 && offsets.ends_with(&[8]),
         "{offsets:?}"
-    );
-}
-
-fn populate_share_group(broker: &Broker) {
-    let mut http = broker.http().unwrap();
-    for name in ["jobs", "failed-jobs"] {
-        let settings = json!({ "retention.ms": "-1", "corelog.order": "key" });
-        http.post(
-            "/v1/topics",
-            &json!({ "name": name, "partitions": 1, "settings": settings }),
-        )
-        .unwrap();
-    }
-    let settings = br#"{"settings": {"corelog.dead_letter.topic": "failed-jobs"}}"#;
-    assert_eq!(
-        http.request("PATCH", "/v1/groups/workers/settings", settings)
-            .unwrap()
-            .status,
-        200
-    );
-    message_api::publish(
-        &mut http,
-        "jobs",
-        &[
-            ("a", "poison"),
-            ("a", "waiting"),
-            ("b", "done"),
-            ("b", "retried"),
-            ("b", "next"),
-        ],
-    )
-    .unwrap();
-    process_job(
-        &mut http,
-        "poison",
-        "nack",
-        json!({ "error_class": "permanent", "error": "invalid" }),
-    );
-    process_job(&mut http, "done", "ack", json!({}));
-    process_job(&mut http, "retried", "nack", json!({ "error": "busy" }));
-    let mut kafka = broker.kafka().unwrap();
-    wait::until("the dead letter is stored", || {
-        kafka.fetch("failed-jobs", 0, 0).unwrap().high_watermark == 1
-    });
-}
-
-/// Asserts that a skip that names the wrong message has no effect.
-fn assert_skip_checks_offset(broker: &Broker) {
-    let skip = || {
-        let body = br#"{"topic": "jobs", "message_key": "a", "offset": 1}"#;
-        let mut http = broker.http().unwrap();
-        let response = http.request("POST", "/v1/groups/workers/keys:skip", body);
-        response.unwrap().json().unwrap().to_string()
-    };
-    wait::for_state(skip, |problem| problem.contains("nothing was skipped"));
-}
-
-/// Asserts that the retry is delivered, and that the other key is still paused and resumes in order after a redrive.
-fn assert_share_group(broker: &Broker) {
-    let mut http = broker.http().unwrap();
-    let retried = process_job(&mut http, "retried", "ack", json!({}));
-    assert_eq!(retried["attempt"], 2, "{retried}");
-    process_job(&mut http, "next", "ack", json!({}));
-    http.post("/v1/groups/workers/redrives", &json!({ "topic": "jobs" }))
-        .unwrap();
-    process_job(&mut http, "poison", "ack", json!({}));
-    process_job(&mut http, "waiting", "ack", json!({}));
-    assert_eq!(
-        broker
-            .kafka()
-            .unwrap()
-            .fetch("failed-jobs", 0, 0)
-            .unwrap()
-            .high_watermark,
-        1
     );
 }
 
@@ -529,17 +352,16 @@ fn assert_offsets(kafka: &mut kafka::Connection, manifest: &Manifest, phase: &st
 }
 
 /// Asserts that this build reads everything in the manifest and accepts further writes.
-fn assert_opens(data: &Path, manifest: &Manifest) {
+pub fn check(broker: &mut Broker, manifest: &Manifest) {
     assert!(
         manifest.batches.len() > 20 && manifest.offsets.len() > 2 && !manifest.producers.is_empty()
     );
-    let mut broker = start(data);
     for phase in ["on first open", "after a kill", "after a clean shutdown"] {
         let mut kafka = kafka::Connection::open(&broker.kafka_address()).unwrap();
         assert_batches(&mut kafka, manifest, phase);
         assert_offsets(&mut kafka, manifest, phase);
         if let Some(tenant) = &manifest.tenant {
-            assert_tenant(&broker, tenant, phase);
+            assert_tenant(broker, tenant, phase);
         }
         let deleted = kafka.fetch("gone", 0, 0).unwrap();
         assert_eq!(deleted.error_code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
@@ -555,18 +377,14 @@ fn assert_opens(data: &Path, manifest: &Manifest) {
         }
         broker.restart().unwrap();
     }
-    assert_skip_checks_offset(&broker);
-    assert_accepts_writes(&broker, manifest);
-    assert_share_group(&broker);
-    assert_object_store(&broker);
-    assert_transactions(&broker);
-    assert_compacted_topic(&broker);
+    assert_accepts_writes(broker, manifest);
+    assert_compacted_topic(broker);
 }
 
 /// Asserts that every batch is at its original offset and that there are no other batches.
 fn assert_batches(kafka: &mut kafka::Connection, manifest: &Manifest, phase: &str) {
     let mut remaining = manifest.batches.clone();
-    let partitions: Vec<(String, i32)> = manifest
+    let partitions: BTreeSet<(String, i32)> = manifest
         .batches
         .keys()
         .map(|(topic, partition, _)| (topic.clone(), *partition))
@@ -661,51 +479,8 @@ fn assert_accepts_writes(broker: &Broker, manifest: &Manifest) {
     message_api::create_topic(&mut http, "gone", 1).unwrap();
     assert_eq!(kafka.fetch("gone", 0, 0).unwrap().high_watermark, 0);
     message_api::publish(&mut http, "empty", &[("key", "not any more")]).unwrap();
-    assert_config(broker);
+    assert_eq!(broker.counter("corelog_stored_settings").unwrap(), 2);
     http.post("/v1/tenants", &json!({ "name": "new" })).unwrap();
-}
-
-#[test]
-fn current_format_opens_and_accepts_writes() {
-    let scratch = Scratch::new("new-directory").unwrap();
-    let data = scratch.path().join("data");
-    let manifest = populate_directory(&data);
-    assert_opens(&data, &manifest);
-}
-
-/// Writes an archive with a new data directory and its manifest.
-fn write_archive(path: &Path) {
-    let scratch = Scratch::new("archived-directory").unwrap();
-    let manifest = populate_directory(&scratch.path().join("data"));
-    let json = serde_json::to_vec(&manifest).unwrap();
-    fs::write(scratch.path().join("manifest.json"), json).unwrap();
-    let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::best()));
-    // This omits the owners and the times of the files.
-    archive.mode(tar::HeaderMode::Deterministic);
-    archive.sparse(false);
-    archive.append_dir_all(".", scratch.path()).unwrap();
-    fs::write(path, archive.into_inner().unwrap().finish().unwrap()).unwrap();
-}
-
-/// `CORELOG_UPDATE=1` adds the archive of this version if it is missing. That of a published release must never change.
-#[test]
-fn directories_of_releases_open_and_accept_writes() {
-    let archives = repository().join(ARCHIVES);
-    let current = archives.join(concat!(env!("CARGO_PKG_VERSION"), ".tar.gz"));
-    if !current.exists() && std::env::var("CORELOG_UPDATE").is_ok_and(|value| value == "1") {
-        fs::create_dir_all(&archives).unwrap();
-        write_archive(&current);
-    }
-    for entry in fs::read_dir(archives).unwrap() {
-        let path = entry.unwrap().path();
-        println!("opening {}", path.display());
-        let scratch = Scratch::new("released-directory").unwrap();
-        let mut archive = tar::Archive::new(GzDecoder::new(File::open(path).unwrap()));
-        archive.unpack(scratch.path()).unwrap();
-        let json = fs::read(scratch.path().join("manifest.json")).unwrap();
-        let manifest = serde_json::from_slice(&json).unwrap();
-        assert_opens(&scratch.path().join("data"), &manifest);
-    }
 }
 
 /// Every path below `directory`, with its contents if it is a file.
@@ -726,7 +501,7 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
 fn directory_of_an_earlier_format_is_refused_and_left_unchanged() {
     let scratch = Scratch::new("earlier-directory").unwrap();
     let data = scratch.path().join("data");
-    let mut broker = start(&data);
+    let mut broker = start(&data, Vec::new());
     let mut kafka = broker.kafka().unwrap();
     create_topics(&mut kafka, "262144");
     Manifest::default().publish(
