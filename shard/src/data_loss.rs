@@ -2,11 +2,12 @@
 
 use std::path::Path;
 
+use corelog_engine::shell::ShellCommand;
+
 /// The sentence that ends every report of lost data.
 pub fn remedy(root: &Path) -> String {
     format!(
-        "If no other broker has the data, restore the file, or stop the broker and accept the loss with \
-         `corelog log accept-loss --data-dir {}`",
-        root.display()
+        "If no other broker has the data, restore the file, or stop the broker and accept the loss with `{}`",
+        ShellCommand::new("log accept-loss").option("data-dir", root.display())
     )
 }

@@ -10,6 +10,7 @@ use corelog_api::acls::{
 };
 use corelog_api::users::Role;
 use corelog_api::{Open, operations};
+use corelog_cli::shell::ShellCommand;
 use corelog_client::admin::AdminClient;
 use serde::Serialize;
 use serde_json::json;
@@ -295,7 +296,8 @@ pub fn run(command: &AclCommand, output: &Output) -> Result<(), Failure> {
             ))?;
             if deleted.is_empty() {
                 return Err(Failure::new(format!(
-                    "no ACL matches; see `corelog acl list --tenant {tenant}`"
+                    "no ACL matches; see `{}`",
+                    ShellCommand::new("acl list").option("tenant", &tenant)
                 )));
             }
             print(&deleted, &tenant, output)

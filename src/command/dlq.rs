@@ -3,7 +3,7 @@
 mod discard;
 
 use std::fs::File;
-use std::io::{self, Read, Write};
+use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -17,6 +17,7 @@ use corelog_api::dead_letters::{
 };
 use corelog_api::share::ErrorClass;
 use corelog_api::{Field, Operation, Verbatim, operations};
+use corelog_cli::shell::ShellCommand;
 use corelog_client::admin::{AdminClient, AdminError};
 use corelog_client::core::{ConsumerSettings, StartAt};
 use corelog_client::tokio::Consumer;
@@ -26,7 +27,7 @@ use super::consume::parse_start;
 use super::group::{SubscriptionArguments, SubscriptionFilter};
 use super::http_client::ConnectionArguments;
 use super::spool::Spool;
-use crate::escape::escape;
+use crate::escape::{escape, write_escaped};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::schemas::{Key, SchemaDecoder, WithDecoded, decoded_text};
@@ -358,7 +359,10 @@ fn show(show: &ShowArguments, output: &Output) -> Result<(), Failure> {
     let entries = dead_letters(&connection.discover()?, group, topic, &show.printed, output)?;
     if entries.is_empty() {
         return Err(Failure::new(format!(
-            "no dead letter matches; list them with `corelog dlq list {group} --topic {topic}`"
+            "no dead letter matches; list them with `{}`",
+            ShellCommand::new("dlq list")
+                .operand(group)
+                .option("topic", topic)
         )));
     }
     if let Some(path) = &show.payload_file {
@@ -371,7 +375,11 @@ fn show(show: &ShowArguments, output: &Output) -> Result<(), Failure> {
         let spool = download_payload(show, entry, output)?;
         if path == Path::new("-") {
             let mut out = io::stdout().lock();
-            spool.for_each_chunk(|chunk| out.write_all(chunk))?;
+            if out.is_terminal() {
+                spool.for_each_chunk(|chunk| write_escaped(&mut out, chunk))?;
+            } else {
+                spool.for_each_chunk(|chunk| out.write_all(chunk))?;
+            }
             return Ok(out.flush()?);
         }
         let copied = File::create(path).and_then(|mut file| io::copy(&mut &spool.file, &mut file));
@@ -508,7 +516,13 @@ fn redrive(arguments: &RedriveArguments, output: &Output) -> Result<(), Failure>
         return wait(&brokers, group, id, output);
     }
     output.result(&redrive, |_| {
-        format!("started redrive {id}; follow it with `corelog dlq status {group} {id} --follow`")
+        format!(
+            "started redrive {id}; follow it with `{}`",
+            ShellCommand::new("dlq status")
+                .operand(group)
+                .operand(id)
+                .flag("follow")
+        )
     })
 }
 
@@ -544,7 +558,10 @@ fn correct(arguments: &CorrectArguments, output: &Output) -> Result<(), Failure>
     }
     let entry = found.pop().ok_or_else(|| {
         Failure::new(format!(
-            "no dead letter matches that was not redriven; list them with `corelog dlq list {group} --topic {topic}`"
+            "no dead letter matches that was not redriven; list them with `{}`",
+            ShellCommand::new("dlq list")
+                .operand(group)
+                .option("topic", topic)
         ))
     })?;
     let request = CorrectionRequest {
@@ -625,8 +642,8 @@ fn wait(brokers: &AdminClient, group: &str, id: &str, output: &Output) -> Result
             let progress = &redrive.progress;
             if progress.redriven + progress.ignored + progress.deferred + progress.expired == 0 {
                 output.note(&format!(
-                    "no dead letter matches; a message that still waits for a retry is not one yet, and `corelog trace {} --key KEY` shows its next attempt; if the dead letter of a paused key was deleted, resume the key with `corelog group skip`",
-                    redrive.topic
+                    "no dead letter matches; a message that still waits for a retry is not one yet, and `{}` shows its next attempt; if the dead letter of a paused key was deleted, resume the key with `corelog group skip`",
+                    ShellCommand::new("trace").operand(&redrive.topic).option("key", "KEY")
                 ));
             }
             if redrive.progress.redriven == 0 && redrive.progress.ignored > 0 {
@@ -654,7 +671,8 @@ fn wait(brokers: &AdminClient, group: &str, id: &str, output: &Output) -> Result
         thread::sleep(POLL_INTERVAL);
     }
     Err(Failure::interrupted(format!(
-        "interrupted; the redrive continues unless you run `corelog dlq cancel {group} {id}`"
+        "interrupted; the redrive continues unless you run `{}`",
+        ShellCommand::new("dlq cancel").operand(group).operand(id)
     )))
 }
 

@@ -207,6 +207,8 @@ enum Part {
 #[derive(Clone, Copy, Debug)]
 enum Encoding {
     Raw,
+    /// Like `Raw`, with the escapes of `Escaped`.
+    RawEscaped,
     /// JSON if the bytes were decoded with a schema, and otherwise like `Raw`.
     Decoded,
     /// Like `Decoded`, with escapes for control characters and for bytes that are not UTF-8.
@@ -230,7 +232,7 @@ impl Encoding {
         let bytes = bytes.unwrap_or_default();
         match self {
             Self::Raw | Self::Decoded => out.write_all(bytes),
-            Self::Escaped => write_escaped(out, bytes),
+            Self::RawEscaped | Self::Escaped => write_escaped(out, bytes),
             Self::Hex => bytes.iter().try_for_each(|byte| write!(out, "{byte:02x}")),
             Self::Base64 => out.write_all(BASE64_STANDARD.encode(bytes).as_bytes()),
         }
@@ -247,7 +249,7 @@ impl RecordFormat {
         Self { null, ..self }
     }
 
-    /// If standard output is a terminal, escapes all fields except those that a template requests as bytes, with `%k` or `%v`.
+    /// If standard output is a terminal, escapes all fields.
     pub fn for_stdout(mut self) -> Self {
         if !io::stdout().is_terminal() {
             return self;
@@ -257,9 +259,12 @@ impl RecordFormat {
             | Part::Value(encoding)
             | Part::Headers(encoding)
             | Part::MessageId(encoding) = part
-                && matches!(encoding, Encoding::Decoded)
             {
-                *encoding = Encoding::Escaped;
+                *encoding = match *encoding {
+                    Encoding::Raw => Encoding::RawEscaped,
+                    Encoding::Decoded => Encoding::Escaped,
+                    printable => printable,
+                };
             }
         }
         self

@@ -13,6 +13,7 @@ use corelog_api::messages::{
 };
 use corelog_api::operations;
 use corelog_api::search::{SearchProgress, SearchRequest, SearchScope};
+use corelog_cli::shell::ShellCommand;
 use corelog_client::admin::{AdminClient, AdminError};
 use corelog_tools::StopRequest;
 
@@ -284,7 +285,7 @@ impl Searcher<'_> {
             let state = states.get(partition as usize);
             let log = state.and_then(|state| state.log.as_ref()).ok_or_else(|| {
                 Failure::new(format!(
-                    "partition {partition} of topic {topic} does not exist or has no leader; check `corelog topic describe {topic}`"
+                    "partition {partition} of topic {topic} does not exist or has no leader; check `{}`", ShellCommand::new("topic describe").operand(topic)
                 ))
             })?;
             let end = match self.arguments.isolation {

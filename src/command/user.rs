@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use corelog_api::users::{ChangeUserRequest, CreateUserRequest, PermissionQuery, Role, User};
 use corelog_api::{Field, Verbatim, operations};
+use corelog_cli::shell;
 use serde_json::json;
 
 use super::http_client::ConnectionArguments;
@@ -113,7 +114,7 @@ impl ChangeArguments {
         self.write_profile
             .as_ref()
             .map_or_else(String::new, |path| {
-                format!("; log in with --profile {}", path.display())
+                format!("; log in with {}", shell::option("profile", path.display()))
             })
     }
 }

@@ -144,6 +144,8 @@ fn text_from_clients_reaches_a_terminal_only_escaped() {
     for arguments in [
         r#"consume t -o earliest -n 1 --print-key -g "$TEXT""#,
         r#"consume t -o earliest -n 1 --json"#,
+        r#"consume t -o earliest -n 1 -f "%k %v""#,
+        r#"search t --format %v"#,
         r#"group describe "$TEXT""#,
         r#"group describe "$TEXT" --json"#,
         r#"group list"#,
@@ -165,8 +167,7 @@ fn text_from_clients_reaches_a_terminal_only_escaped() {
             assert!(!printed.contains(raw), "{arguments}: {printed:?}");
         }
     }
-    let requested = on_terminal("consume t -o earliest -n 1 -f %v");
-    assert!(requested.contains(&HOSTILE.replace('\n', "\r\n")));
+    assert_eq!(shell.run("consume t -o earliest -n 1 -f %v", ""), HOSTILE);
     let piped = shell.run("consume t -o earliest -n 1", "");
     assert_eq!(piped, format!("{HOSTILE}\n"));
 }

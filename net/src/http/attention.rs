@@ -6,11 +6,11 @@ use corelog_api::attention::{AttentionItem, AttentionKind, AttentionList, Attent
 use corelog_api::cluster::HealthStatus;
 use corelog_engine::quota::TenantUsage;
 use corelog_engine::share::Stall;
+use corelog_engine::shell::ShellCommand;
 use corelog_engine::tenant::{Quota, Quotas};
 
 use super::HttpResponse;
 use super::cluster_health::ClusterHealth;
-use super::trace::quote;
 use crate::holds::release_command;
 use crate::text::counted;
 
@@ -123,22 +123,16 @@ impl GroupFigures<'_> {
 
     /// The command for the details of a finding that the caller may run.
     fn command(&self, kind: AttentionKind) -> String {
-        let (verb, flag) = match kind {
-            _ if self.is_foreign => ("group describe", format!(" --tenant {}", self.tenant)),
-            AttentionKind::PausedKeys => ("group paused", format!(" --topic={}", self.topic)),
-            AttentionKind::Loss if self.gaps > 0 => {
-                ("group paused", format!(" --topic={}", self.topic))
-            }
-            AttentionKind::DeadLetters => ("dlq list", format!(" --topic={}", self.topic)),
-            _ => ("group describe", String::new()),
+        let command = |name| ShellCommand::new(name).operand(self.group);
+        let on_topic = |name| command(name).option("topic", self.topic);
+        let command = match kind {
+            _ if self.is_foreign => command("group describe").option("tenant", self.tenant),
+            AttentionKind::PausedKeys => on_topic("group paused"),
+            AttentionKind::Loss if self.gaps > 0 => on_topic("group paused"),
+            AttentionKind::DeadLetters => on_topic("dlq list"),
+            _ => command("group describe"),
         };
-        let group = quote(self.group);
-        // A client chooses the name, which must not become a flag.
-        if self.group.starts_with('-') {
-            format!("corelog {verb}{flag} -- {group}")
-        } else {
-            format!("corelog {verb} {group}{flag}")
-        }
+        command.to_string()
     }
 }
 
@@ -299,7 +293,11 @@ impl Findings {
         let remedy = "reduce the usage, or raise the limit with `corelog quota set`";
         self.0.push(AttentionItem {
             tenant: Some(tenant.to_owned()),
-            command: Some(format!("corelog tenant describe {tenant}")),
+            command: Some(
+                ShellCommand::new("tenant describe")
+                    .operand(tenant)
+                    .to_string(),
+            ),
             ..finding(AttentionKind::Quota, severity, problem, remedy)
         });
     }
@@ -392,10 +390,10 @@ mod tests {
     #[test]
     fn name_of_a_group_cannot_change_the_command() {
         for (group, expected) in [
-            ("a;$(b)", "corelog group paused 'a;$(b)' --topic=t"),
+            ("a;$(b)", "corelog group paused 'a;$(b)' --topic t"),
             (
                 "--http=other",
-                "corelog group paused --topic=t -- '--http=other'",
+                "corelog group paused --topic t -- --http=other",
             ),
         ] {
             let figures = GroupFigures {

@@ -9,6 +9,7 @@ use corelog_batch::headers;
 use corelog_engine::ids::{PartitionId, PartitionIndex};
 use corelog_engine::metadata::Topic;
 use corelog_engine::share::SourcePosition;
+use corelog_engine::shell::{ShellCommand, quote};
 use corelog_engine::trace::{Event, Remedy, Subject, Verdict};
 
 use super::body::BASE64;
@@ -222,95 +223,71 @@ fn event_view(event: &Event) -> api::TraceEvent {
 
 fn remedy_view(remedy: Remedy, topic: &str, group: &str, subject: &Subject) -> api::TraceRemedy {
     let partition = subject.position.partition;
-    let topic_flag = flag("topic", topic);
-    let select = |offset| format!("{topic_flag} --partition {partition} --offset {offset}");
+    let on_topic = |name| {
+        ShellCommand::new(name)
+            .operand(group)
+            .option("topic", topic)
+    };
+    let select = |name, offset| {
+        on_topic(name)
+            .option("partition", partition)
+            .option("offset", offset)
+    };
     let (description, command) = match remedy {
         Remedy::Redrive(offset) => (
             format!("Deliver offset {offset} again, once the cause is fixed"),
-            command("dlq redrive", group, &select(offset)),
+            select("dlq redrive", offset),
         ),
-        Remedy::RedriveToShadow(offset) => {
-            let shadow = flag("shadow-group", &format!("{group}.shadow"));
-            (
-                "Deliver it to a separate share group".to_owned(),
-                command("dlq redrive", group, &(select(offset) + &shadow)),
-            )
-        }
-        Remedy::SkipKey(offset) => match subject.key.as_deref().and_then(key_flag) {
-            Some(key) => (
+        Remedy::RedriveToShadow(offset) => (
+            "Deliver it to a separate share group".to_owned(),
+            select("dlq redrive", offset).option("shadow-group", format!("{group}.shadow")),
+        ),
+        Remedy::SkipKey(offset) => match subject.key.as_deref().and_then(key_option) {
+            Some((name, key)) => (
                 format!("Give up offset {offset} for good"),
-                command("group skip", group, &(select(offset) + &key)),
+                select("group skip", offset).option(name, key),
             ),
-            None => (
-                "Find the key to skip".to_owned(),
-                command("group paused", group, &topic_flag),
-            ),
+            None => ("Find the key to skip".to_owned(), on_topic("group paused")),
         },
         Remedy::SkipPartition(offset) => (
             format!("Give up offset {offset} for good"),
-            command("group skip", group, &select(offset)),
+            select("group skip", offset),
         ),
-        Remedy::Trace(SourcePosition { partition, offset }) => {
-            let flags = format!(" --partition {partition} --offset {offset}");
-            (
-                "Trace the message that it waits for".to_owned(),
-                command("trace", topic, &(flags + &flag("group", group))),
-            )
-        }
+        Remedy::Trace(SourcePosition { partition, offset }) => (
+            "Trace the message that it waits for".to_owned(),
+            ShellCommand::new("trace")
+                .operand(topic)
+                .option("partition", partition)
+                .option("offset", offset)
+                .option("group", group),
+        ),
         Remedy::ListDeadLetters => (
             "Search all dead letters".to_owned(),
-            command("dlq list", group, &select(subject.position.offset)),
+            select("dlq list", subject.position.offset),
         ),
         Remedy::CheckDeadLetterTopic => (
             "Check how many dead letters wait, and the possible causes".to_owned(),
-            command("dlq list", group, &topic_flag),
+            on_topic("dlq list"),
         ),
         Remedy::DescribeGroup => (
             "Check the members, the lag and the stalls".to_owned(),
-            command("group describe", group, ""),
+            ShellCommand::new("group describe").operand(group),
         ),
         Remedy::ListTransactions => (
             "Find the open transaction".to_owned(),
-            "corelog transaction list".to_owned(),
+            ShellCommand::new("transaction list"),
         ),
     };
     api::TraceRemedy {
         description,
-        command,
+        command: command.to_string(),
     }
 }
 
-/// Clients choose names and keys, so neither the shell nor the command may interpret them.
-fn command(name: &str, operand: &str, flags: &str) -> String {
-    if operand.starts_with('-') {
-        format!("corelog {name}{flags} -- {}", quote(operand))
-    } else {
-        format!("corelog {name} {}{flags}", quote(operand))
-    }
-}
-
-fn flag(name: &str, value: &str) -> String {
-    let separator = if value.starts_with('-') { '=' } else { ' ' };
-    format!(" --{name}{separator}{}", quote(value))
-}
-
-fn key_flag(key: &[u8]) -> Option<String> {
+/// The option that selects `key`, and its value.
+fn key_option(key: &[u8]) -> Option<(&'static str, String)> {
     (key.len() <= COMMAND_KEY_BYTES_MAX).then(|| match str::from_utf8(key) {
-        Ok(text) if is_plain(text) => flag("key", text),
-        _ => flag("key-base64", &BASE64.encode(key)),
+        Ok(text) if text.is_ascii() && quote(text) == text => ("key", text.to_owned()),
+        _ => ("key-base64", BASE64.encode(key)),
     })
-}
-
-fn is_plain(word: &str) -> bool {
-    let is_safe = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:,@+".contains(&byte);
-    !word.is_empty() && word.bytes().all(is_safe)
-}
-
-/// Quotes a word for a shell.
-pub(super) fn quote(word: &str) -> String {
-    if is_plain(word) {
-        word.to_owned()
-    } else {
-        format!("'{}'", word.replace('\'', "'\\''"))
-    }
 }

@@ -5,8 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use corelog_cli::shell::quote;
+use corelog_cluster::Ports;
 use corelog_cluster::setup::{ClusterPlan, Created, PlannedBroker, write_files};
-use corelog_cluster::{Ports, shell_quote};
 use corelog_node::Endpoint;
 use serde_json::json;
 
@@ -139,7 +140,7 @@ pub fn run(arguments: &InitArguments, output: &Output) -> Result<(), Failure> {
 }
 
 fn instructions(plan: &ClusterPlan, created: &Created, directory: &Path) -> String {
-    let directory = shell_quote(directory.as_os_str());
+    let directory = quote(directory.display());
     let Some(first) = created.hosts.first() else {
         return format!(
             "{directory} already has the files of all brokers; nothing was changed. To apply other options to a broker, move its directory out of {directory}/brokers first"

@@ -4,8 +4,8 @@
 
 use std::env;
 
+use corelog_cli::shell::quote;
 use corelog_client::wire::ApiKey;
-use corelog_cluster::shell_quote;
 
 use super::Cluster;
 use super::groups::Kind;
@@ -26,10 +26,6 @@ pub enum Commands {
     },
 }
 
-fn quote(word: &str) -> String {
-    shell_quote(word.as_ref())
-}
-
 impl Commands {
     /// `name` is the profile or the addresses by which the user has named `cluster`.
     pub async fn of(cluster: &mut Cluster, name: &str) -> Result<Self, Failure> {
@@ -37,7 +33,7 @@ impl Commands {
         if !cluster.client.supports(ApiKey::DescribeMirror, 0).await? {
             let brokers = cluster.client.metadata().brokers().values();
             let brokers = Vec::from_iter(brokers.take(3).map(|broker| broker.host_port()));
-            let brokers = quote(&brokers.join(","));
+            let brokers = quote(brokers.join(","));
             return Ok(Self::Kafka { brokers });
         }
         let flag = if cluster.bootstrap.profile()?.bootstrap.as_deref() == Some(name) {
@@ -90,7 +86,7 @@ impl Commands {
     ) -> String {
         let start = self.reset(kind);
         // A client chooses the name of a group, which must not become a flag.
-        let group = quote(group);
+        let (group, topic) = (quote(group), quote(topic));
         match self {
             Self::Corelog { .. } => format!(
                 "{start} --topic={topic} --partition {partition} --to {offset} --yes -- {group}"

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use corelog_cli::shell;
 use corelog_client::core::Metadata;
 use corelog_client::tokio::Client;
 use corelog_client::transport::{ClientError, NewTopic};
@@ -179,7 +180,10 @@ pub async fn compare(migration: &mut Migration, name: &str) -> Result<(Topic, To
         let copy = target.settings.get(key);
         if migration.settings.contains(key) && setting.differs_from(copy) {
             let difference = setting.contrast(key, copy);
-            let detail = format!("{difference}; change it, or pass --exclude-setting {key}");
+            let detail = format!(
+                "{difference}; change it, or pass {}",
+                shell::option("exclude-setting", key)
+            );
             report.add(Level::Error, &subject, detail);
         }
     }
@@ -225,7 +229,8 @@ pub async fn check(migration: &mut Migration, name: &str, create: bool) -> Resul
     let refusals = refused_settings(target, &topic).await?;
     for ((key, value), reason) in &refusals {
         let detail = format!(
-            "the target refuses {key}={value}: {reason}; change it in the source, or pass --exclude-setting {key}"
+            "the target refuses {key}={value}: {reason}; change it in the source, or pass {}",
+            shell::option("exclude-setting", key)
         );
         migration.report.add(Level::Error, &subject, detail);
     }

@@ -36,6 +36,32 @@ fn assert_prints(fixture: &Fixture, arguments: &str, status: u8, expected: &str)
 }
 
 #[test]
+fn suggested_commands_keep_the_name_of_a_group() {
+    let fixture = &Fixture::standalone();
+    let group = r"$'a$(echo b)\t\'c'";
+    run(
+        fixture,
+        &format!(
+            "corelog topic create t
+        corelog publish t -K : a:1
+        corelog consume t -g {group} --share --from earliest -n 1 --exec 'exit 65'"
+        ),
+    );
+    wait::until("a dead letter", || {
+        run_json(fixture, &format!("dlq list {group} -t t")).len() == 1
+    });
+    for verb in ["show --key nobody", "redrive --no-wait"] {
+        let printed = run(
+            fixture,
+            &format!("corelog dlq {verb} {group} -t t 2>&1 || true"),
+        );
+        let suggested = printed.split('`').nth(1).unwrap();
+        let arguments = suggested.replace("corelog ", "").replace(" --follow", "");
+        assert_eq!(run_json(fixture, &arguments).len(), 1, "{printed}");
+    }
+}
+
+#[test]
 fn redrive_explains_a_dead_letter_from_before_the_order() {
     let fixture = &Fixture::standalone();
     run(

@@ -49,7 +49,7 @@ fn suggested_commands_unblock_the_message() {
         fixture.create_topic(topic, 1, json!({ "corelog.order": topic }));
         fixture.publish(topic, &[(KEY, "first"), (KEY, "second")]);
         fail(1);
-        let key = corelog_cluster::shell_quote(KEY.as_ref());
+        let key = corelog_cli::shell::quote(KEY);
         let traced = run(&fixture, &format!("corelog trace {topic} --key={key}"));
         assert_eq!(traced.matches("group skip").count(), 1, "{traced}");
         follow_remedy(&fixture, topic, 1, "dlq redrive");
@@ -74,7 +74,7 @@ fn suggested_commands_unblock_the_message() {
 
     // Two of the brokers must read the retry log from another one.
     for broker in &fixture.cluster.brokers {
-        let key = corelog_cluster::shell_quote(KEY.as_ref());
+        let key = corelog_cli::shell::quote(KEY);
         let address = broker.http_address();
         let trace = format!("corelog trace key --key={key} --http {address}");
         let expected = [

@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use corelog_base::shell::quote;
 use corelog_client::admin::AdminSettings;
 use corelog_cluster::security::SecurityFiles;
-use corelog_cluster::shell_quote;
 use corelog_tools::StopRequest;
 use serde::Serialize;
 
@@ -162,7 +162,7 @@ impl DevSecurity {
             &self.java_config,
             &self.librdkafka_config,
         ]
-        .map(|path| shell_quote(path.as_os_str()));
+        .map(|path| quote(path.display()));
         format!(
             "\n\nTLS and authentication are required. In another terminal:\n  \
              export CORELOG_PROFILE={profile}\n  \

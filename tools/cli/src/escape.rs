@@ -10,6 +10,7 @@ use std::io::{self, Write};
 use std::sync::LazyLock;
 
 use anstyle::Style;
+use corelog_base::shell::controls_terminal;
 
 const ESC: &str = "\x1b";
 
@@ -30,15 +31,6 @@ impl fmt::Display for Paint {
         };
         formatter.write_str(&sequence.replace(ESC, &STYLE_MARKER))
     }
-}
-
-/// Whether a character controls a terminal, breaks a line or reorders the text around it.
-fn needs_escape(character: char) -> bool {
-    character.is_control()
-        || matches!(
-            character,
-            '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
-        )
 }
 
 fn replace(text: &str, selects: fn(char) -> bool, format: fn(char) -> String) -> Cow<'_, str> {
@@ -62,7 +54,7 @@ fn format_bytes(character: char) -> String {
 
 /// Returns `text` as one line, with escapes such as `\n` and `\x1b`.
 pub fn escape(text: &str) -> Cow<'_, str> {
-    replace(text, needs_escape, format_bytes)
+    replace(text, controls_terminal, format_bytes)
 }
 
 /// Like [`escape`], and also escapes the bytes that are not UTF-8.
@@ -89,14 +81,14 @@ pub fn escape_json(json: &str) -> Cow<'_, str> {
     }
     replace(
         json,
-        |character| character > '~' && needs_escape(character),
+        |character| character > '~' && controls_terminal(character),
         |character| format!("\\u{:04x}", u32::from(character)),
     )
 }
 
 /// Like [`escape`], but keeps line breaks and tabs, and applies or removes each [`Paint`].
 pub(crate) fn escape_styled(text: &str, has_colors: bool) -> String {
-    let selects = |character| !matches!(character, '\n' | '\t') && needs_escape(character);
+    let selects = |character| !matches!(character, '\n' | '\t') && controls_terminal(character);
     let styled = replace(text, selects, format_bytes).replace(&*STYLE_MARKER, ESC);
     if has_colors {
         styled
@@ -151,7 +143,7 @@ mod tests {
         for text in ["\x7f", "é\n\x1b\u{9b}\u{202e}"] {
             let json = serde_json::to_string(text).unwrap();
             let escaped = escape_json(&json);
-            assert!(!escaped.contains(needs_escape), "{escaped}");
+            assert!(!escaped.contains(controls_terminal), "{escaped}");
             assert_eq!(serde_json::from_str::<String>(&escaped).unwrap(), text);
         }
     }

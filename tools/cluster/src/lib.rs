@@ -22,7 +22,6 @@ mod programs;
 mod secret;
 pub mod security;
 pub mod setup;
-mod shell;
 mod status;
 mod temporary;
 
@@ -34,6 +33,5 @@ pub use process::{BrokerProcess, remove_settings_from_environment};
 pub use programs::{CORELOG_VARIABLE, find_corelog, find_program};
 pub use rustix::process::Signal;
 pub use secret::random_hex;
-pub use shell::shell_quote;
 pub use status::accepts_login;
 pub use temporary::{TemporaryCluster, TemporaryClusterOptions, TemporaryDirectory, device_of};

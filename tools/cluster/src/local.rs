@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use corelog_base::shell::quote;
 use corelog_client::admin::AdminSettings;
 use corelog_tools::{CODE_INTERRUPTED, Error, StopRequest};
 use rustix::process::Signal;
@@ -19,7 +20,6 @@ use crate::config::{BrokerConfig, Member, Mode, PeerListener};
 use crate::directory::{ClusterDirectory, zone_name};
 use crate::ports::{self, PortLocks, Ports};
 use crate::process::{BrokerProcess, START_TIMEOUT, remove_settings_from_environment};
-use crate::shell::shell_command;
 use crate::status;
 
 /// Maximum wait for initial replication. After it, an under-replicated cluster counts as ready.
@@ -506,9 +506,10 @@ impl LocalBroker {
             OsString::from("--seed-brokers"),
             OsString::from(&self.seed_brokers),
         ];
+        let words = self.argv.iter().chain(&join_arguments);
         Ok(Some(ExitedBroker {
             info: self.info.clone(),
-            restart_command: shell_command(self.argv.iter().chain(&join_arguments)),
+            restart_command: Vec::from_iter(words.map(|word| quote(word.display()))).join(" "),
         }))
     }
 }

@@ -8,6 +8,7 @@ use minicbor::{Decode, Encode};
 
 use super::{DetailedRejection, Rejection};
 use crate::ids::{Generation, Offset, Producer, ProducerEpoch, Sequence};
+use crate::shell::ShellCommand;
 use crate::tenant::{Quota, Role};
 
 impl Rejection {
@@ -311,13 +312,15 @@ pub enum GroupKind {
 impl GroupKind {
     /// Names `group`, its type, and the command that hands its position to a group of the other type.
     pub fn explain(self, group: &str) -> String {
-        let (actual, needed, flag) = match self {
-            Self::Share => ("share", "consumer", ""),
-            Self::Consumer => ("consumer", "share", " --share"),
+        let reset = ShellCommand::new("group reset").operand("NEW_GROUP");
+        let (actual, needed, reset) = match self {
+            Self::Share => ("share", "consumer", reset),
+            Self::Consumer => ("consumer", "share", reset.flag("share")),
         };
+        let reset = reset.option("topic", "TOPIC").option("to-group", group);
         format!(
             "group {group} is a {actual} group, but the request needs a {needed} group; use another group id, which continues from \
-             its position after `corelog group reset NEW_GROUP{flag} --topic TOPIC --to-group {group}`"
+             its position after `{reset}`"
         )
     }
 }

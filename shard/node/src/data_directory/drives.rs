@@ -27,6 +27,7 @@ use corelog_engine::drive::DRIVES_MAX;
 use corelog_engine::ids::{BrokerId, ClusterId, DriveId};
 use corelog_engine::metadata::DecodeError;
 use corelog_engine::metadata::identity_file::{DataDirectoryIdentity, DriveList, DriveMember};
+use corelog_engine::shell::ShellCommand;
 use corelog_runtime::clock::Stopwatch;
 
 use self::faults::{BrokenDrives, StartWatch};
@@ -754,8 +755,9 @@ pub(crate) fn reject_unformatted(path: &Path) -> io::Result<()> {
         }
     }
     let path = path.display();
+    let command = ShellCommand::new("cluster drive format").operand(&path);
     Err(invalid(format!(
-        "{path} has no data and is not formatted: mount its drive. If the drive is new, run `corelog cluster drive format {path}` once"
+        "{path} has no data and is not formatted: mount its drive. If the drive is new, run `{command}` once"
     )))
 }
 

@@ -6,6 +6,7 @@ use clap::Args;
 use corelog_analysis::net::{CONNECTIONS_MAX, NetMeasurement, NetPlan, NetReport};
 use corelog_cli::failure::Failure;
 use corelog_cli::output::Output;
+use corelog_cli::shell::ShellCommand;
 use corelog_cli::signals::stop_on_signal;
 use corelog_cli::table::{Table, cell};
 use corelog_cli::units::SECONDS;
@@ -45,7 +46,10 @@ pub fn run(arguments: &NetArguments, output: &Output) -> Result<(), Failure> {
     let peer = arguments.connect.as_deref().unwrap_or("loopback");
     let measurements = measurements.map_err(|error| {
         let remedy = match &arguments.connect {
-            Some(peer) => format!("; run `corelog tune net --listen {peer}` on that machine first"),
+            Some(peer) => format!(
+                "; run `{}` on that machine first",
+                ShellCommand::new("tune net").option("listen", peer)
+            ),
             None => String::new(),
         };
         Failure::new(format!(
@@ -77,8 +81,8 @@ impl ListenerInfo {
             address.to_string()
         };
         format!(
-            "listening on {address}; on the other machine, run: corelog tune net --connect \
-             {connect_address}"
+            "listening on {address}; on the other machine, run: {}",
+            ShellCommand::new("tune net").option("connect", connect_address)
         )
     }
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use corelog_base::shell::quote;
 use corelog_tools::Error;
 use serde_json::Value;
 
 use crate::ports::Ports;
-use crate::shell::shell_quote;
 
 const STORE_SCHEMES: [&str; 4] = ["s3://", "gs://", "az://", "file:///"];
 
@@ -138,8 +138,11 @@ impl ClusterPlan {
             ("owner", self.owner.clone()),
             ("password_setting", password_setting.trim_end().to_owned()),
         ];
-        let variables =
-            variables.map(|(name, value)| format!("{name}={}", shell_quote(value.as_ref())));
+        let variables = variables.map(|(name, value)| {
+            // The script runs in sh, which may have no escape for a line break.
+            let lines = Vec::from_iter(value.split('\n').map(quote));
+            format!("{name}={}", lines.join("'\n'"))
+        });
         include_str!("install.sh").replace("@VARIABLES@", &variables.join("\n"))
     }
 

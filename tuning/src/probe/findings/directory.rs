@@ -1,6 +1,7 @@
 //! Checks of the data directory's file system, mount options and free space.
 
 use bytesize::ByteSize;
+use corelog_base::shell::quote;
 
 use super::{Finding, Severity, finding};
 use crate::probe::storage::Mount;
@@ -107,11 +108,7 @@ fn check_file_system(mount: &Mount, findings: &mut Vec<Finding>) {
 
 fn check_mount_options(mount: &Mount, findings: &mut Vec<Finding>) {
     let has = |name: &str| mount.options.iter().any(|option| option == name);
-    let mount_point = if mount.mount_point.contains(' ') {
-        format!("'{}'", mount.mount_point)
-    } else {
-        mount.mount_point.clone()
-    };
+    let mount_point = quote(&mount.mount_point);
     let mut add = |severity, option: &str, impact: &str, remedy: String| {
         findings.push(finding(
             severity,
