@@ -4,13 +4,15 @@
 //!
 //! Invariants:
 //! 1. Nothing is written to the source, and only `check --create` writes to the target.
-//! 2. Whatever cannot be read or compared is an error.
+//! 2. Whatever is selected, but cannot be read or compared, is an error. `verify` also names what it has left out.
 
 mod access;
 mod commands;
+mod defaults;
 mod groups;
 mod records;
 mod topics;
+mod unseen;
 mod verify;
 
 use std::fmt::Display;
@@ -127,6 +129,7 @@ impl Migration {
         self.report.require("quotas", checked);
         let checked = groups::check(self).await;
         self.report.require("groups", checked);
+        defaults::report(self).await;
         Ok(format!(
             "the target is ready for the copy of {}",
             counted(topics.len(), "topic")

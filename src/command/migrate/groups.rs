@@ -31,10 +31,16 @@ impl Kind {
 #[derive(Debug, PartialEq, Eq)]
 pub struct Group {
     pub kind: Kind,
-    /// Also true if the broker does not report the state (before KIP-518).
     pub has_members: bool,
     /// The next offset to process, by topic and partition.
     pub offsets: BTreeMap<(String, i32), i64>,
+}
+
+impl Group {
+    /// Also true if the broker does not report the state (before KIP-518).
+    pub fn has_members(listed: &ListedGroup) -> bool {
+        !matches!(listed.group_state.as_str(), "Empty" | "Dead")
+    }
 }
 
 /// Reads the selected groups that have offsets in these topics, which must be sorted.
@@ -62,7 +68,7 @@ pub async fn read(
             .map(|(topic, partition, offset)| ((topic, partition), offset));
         let group = Group {
             kind,
-            has_members: !matches!(listed.group_state.as_str(), "Empty" | "Dead"),
+            has_members: Group::has_members(&listed),
             offsets: offsets.collect(),
         };
         if !group.offsets.is_empty() {
@@ -99,13 +105,17 @@ pub async fn check(migration: &mut Migration) -> Result<(), Failure> {
             let detail = "the target has a group of another type with this name; delete that group";
             report.add(Level::Error, &subject, detail);
         }
-        let compared = compare_settings(migration, name).await;
+        let compared = compare_settings(migration, name, Kind::of(&group)).await;
         migration.report.require(&subject, compared);
     }
     Ok(())
 }
 
-async fn compare_settings(migration: &mut Migration, name: &str) -> Result<(), Failure> {
+async fn compare_settings(
+    migration: &mut Migration,
+    name: &str,
+    kind: Kind,
+) -> Result<(), Failure> {
     let selection = &migration.settings;
     let source = &mut migration.source.client;
     let source = match read_settings(source, Resource::Group, name, selection).await {
@@ -118,7 +128,10 @@ async fn compare_settings(migration: &mut Migration, name: &str) -> Result<(), F
     let subject = format!("group {name}");
     for (key, setting) in &source {
         let copy = target.get(key);
-        if !setting.is_default() && setting.differs_from(copy) {
+        // Of the defaults that differ, only this one changes what a group with a position receives.
+        let matters =
+            !setting.is_default() || (kind == Kind::Share && key == "share.isolation.level");
+        if matters && setting.differs_from(copy) {
             let difference = setting.contrast(key, copy);
             let command = migration.commands.configure("group settings");
             let detail = format!("{difference}; change it with `{command}`");

@@ -2,12 +2,14 @@
 //!
 //! Invariants:
 //! 1. A comparison succeeds only after it has read both partitions to their ends.
-//! 2. Where a record has several copies, a group's offset is judged by the one that makes a skip most likely.
+//! 2. A record that only the target has counts as expired only if it precedes every record that the source still has.
+//! 3. Where a record has several copies, a group's offset is judged by the one that makes a skip most likely.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
+use corelog_client::batch::payload::PayloadRef;
 use corelog_client::core::{ConsumerSettings, Isolation, StartAt};
 use corelog_client::tokio::{Client, Consumer};
 use corelog_client::transport::PartitionOffsets;
@@ -33,6 +35,8 @@ pub struct Entry {
     /// The hash of the key, the value, the headers and the timestamp.
     contents: u64,
     is_tombstone: bool,
+    /// Whether the payload is in the object store of the record's cluster.
+    is_reference: bool,
 }
 
 /// The records of a partition, in order.
@@ -113,6 +117,7 @@ impl Reader {
                         key: key.map_or(contents, |key| self.hasher.hash_one(key)),
                         contents,
                         is_tombstone: record.value.is_none(),
+                        is_reference: PayloadRef::from_headers(record.headers.refs()).is_some(),
                     }
                 });
                 self.buffered
@@ -168,9 +173,16 @@ pub struct Comparison {
     pub duplicates: u64,
     /// The records of the target that the source may have deleted since their copy.
     pub expired: u64,
+    /// The equal records whose payloads are in the object store, which is neither copied nor compared.
+    pub references: u64,
 }
 
 impl Comparison {
+    fn count_equal(&mut self, original: Entry) {
+        self.equal += 1;
+        self.references += u64::from(original.is_reference);
+    }
+
     /// Accounts for a record with these offsets in the source and in the target.
     fn count(&mut self, source: Option<i64>, target: Option<i64>) {
         for position in &mut self.positions {
@@ -202,7 +214,7 @@ impl Comparison {
         let mut wanted = source.next().await?;
         while let Some(copy) = target.next().await? {
             if let Some(original) = wanted.filter(|entry| entry.contents == copy.contents) {
-                self.equal += 1;
+                self.count_equal(original);
                 self.count(Some(original.offset), Some(copy.offset));
                 last_matched = Some(copy.contents);
                 wanted = source.next().await?;
@@ -243,8 +255,8 @@ impl Comparison {
         Ok(())
     }
 
-    /// Requires the same latest record for each key, because the clusters compact at different times. If the source
-    /// `has_expired` records by retention, the target may have further keys.
+    /// Requires the same latest record for each key, because the clusters compact at different times. The target may
+    /// start with as many further keys as the source has `deleted` records by retention.
     ///
     /// # Errors
     /// The number of keys that differ, or a failed read.
@@ -252,15 +264,34 @@ impl Comparison {
         &mut self,
         source: &mut impl Entries,
         target: &mut impl Entries,
-        has_expired: bool,
+        deleted: u64,
     ) -> Result<(), Failure> {
-        let originals = latest_by_key(source).await?;
-        let mut copies = latest_by_key(target).await?;
+        let mut originals = HashMap::new();
+        let mut oldest = HashSet::new();
+        while let Some(original) = source.next().await? {
+            keep_latest(&mut originals, original)?;
+            if oldest.len() < DUPLICATE_DISTANCE {
+                oldest.insert(original.contents);
+            }
+        }
+        let mut copies = HashMap::new();
+        // The records before the first one that the source still has. A restart of MirrorMaker may repeat them later.
+        let mut leading = HashSet::new();
+        let mut is_leading = deleted > 0;
+        while let Some(copy) = target.next().await? {
+            keep_latest(&mut copies, copy)?;
+            let latest = originals.get(&copy.key);
+            is_leading &= !oldest.contains(&copy.contents)
+                && latest.is_none_or(|latest| latest.contents != copy.contents);
+            if is_leading && latest.is_none() && leading.len() < KEYS_MAX {
+                leading.insert(copy.contents);
+            }
+        }
         let mut stale = Vec::new();
         for (key, original) in originals {
             let copy = copies.remove(&key);
             match copy {
-                Some(copy) if copy.contents == original.contents => self.equal += 1,
+                Some(copy) if copy.contents == original.contents => self.count_equal(original),
                 // The target has removed the tombstone first.
                 None if original.is_tombstone => {}
                 _ => stale.push(original.offset),
@@ -274,6 +305,7 @@ impl Comparison {
             )));
         }
         for copy in copies.into_values() {
+            let has_expired = leading.contains(&copy.contents) && self.expired < deleted;
             if !copy.is_tombstone && !has_expired {
                 return Err(Failure::new(format!(
                     "the key at offset {} of the target is not in the source; delete the topic in the target and copy it again",
@@ -287,17 +319,14 @@ impl Comparison {
     }
 }
 
-async fn latest_by_key(entries: &mut impl Entries) -> Result<HashMap<u64, Entry>, Failure> {
-    let mut latest = HashMap::new();
-    while let Some(entry) = entries.next().await? {
-        latest.insert(entry.key, entry);
-        if latest.len() > KEYS_MAX {
-            return Err(Failure::new(format!(
-                "cannot compare more than {KEYS_MAX} keys; compare the topic by other means, and pass --exclude"
-            )));
-        }
+fn keep_latest(latest: &mut HashMap<u64, Entry>, entry: Entry) -> Result<(), Failure> {
+    latest.insert(entry.key, entry);
+    if latest.len() > KEYS_MAX {
+        return Err(Failure::new(format!(
+            "cannot compare more than {KEYS_MAX} keys; compare the topic by other means, and pass --exclude"
+        )));
     }
-    Ok(latest)
+    Ok(())
 }
 
 #[cfg(test)]
@@ -312,7 +341,7 @@ mod tests {
         }
     }
 
-    /// Each word is a record with a key of one letter. `a-` is a tombstone.
+    /// Each word is a record with a key of one letter. `a-` is a tombstone, and `a@` refers to a large payload.
     fn log(words: &str) -> VecDeque<Entry> {
         let entries = (0..).zip(words.split_whitespace());
         let entries = entries.map(|(offset, word)| Entry {
@@ -320,6 +349,7 @@ mod tests {
             key: word.as_bytes()[0].into(),
             contents: word.bytes().fold(0, |all, byte| all << 8 | u64::from(byte)),
             is_tombstone: word.ends_with('-'),
+            is_reference: word.ends_with('@'),
         });
         entries.collect()
     }
@@ -327,11 +357,12 @@ mod tests {
     #[derive(Clone, Copy)]
     enum Policy {
         Delete { deleted: u64 },
-        Compact { has_expired: bool },
+        Compact { deleted: u64 },
     }
 
     const DELETE: Policy = Policy::Delete { deleted: 0 };
-    const COMPACT: Policy = Policy::Compact { has_expired: false };
+    const TRIMMED: Policy = Policy::Compact { deleted: 2 };
+    const COMPACT: Policy = Policy::Compact { deleted: 0 };
 
     /// Returns the records that a group with these offsets skips and repeats, or the error.
     fn compare(
@@ -353,8 +384,8 @@ mod tests {
                 Policy::Delete { deleted } => {
                     comparison.compare_sequences(source, target, deleted).await
                 }
-                Policy::Compact { has_expired } => {
-                    comparison.compare_keys(source, target, has_expired).await
+                Policy::Compact { deleted } => {
+                    comparison.compare_keys(source, target, deleted).await
                 }
             }
         });
@@ -373,7 +404,12 @@ mod tests {
             (COMPACT, "a1 b1 a2", "b1 a2"),
             (COMPACT, "b1", "a1 b1 a-"),
             (COMPACT, "a1 b1 a-", "b1"),
-            (Policy::Compact { has_expired: true }, "b1", "a1 b1"),
+            (Policy::Compact { deleted: 1 }, "b1", "a1 b1"),
+            (
+                Policy::Compact { deleted: 2 },
+                "b2 c1",
+                "a1 b1 b2 a1 b1 b2 c1",
+            ),
         ] {
             let compared = compare(policy, source, target, (0, 0));
             assert!(compared.is_ok(), "{source} / {target}: {compared:?}");
@@ -397,10 +433,27 @@ mod tests {
             (COMPACT, "a1 b1", "", "latest record of 2 keys"),
             (COMPACT, "a1 a-", "a1", "latest record of 1 key"),
             (COMPACT, "b1", "a1 b1", "not in the source"),
+            (TRIMMED, "c1 d1", "a1 c1 x1 d1", "offset 2 of the target"),
+            (TRIMMED, "c1 d1", "c1 d1 x1", "offset 2 of the target"),
+            (TRIMMED, "c1 c2", "c1 x1 c2", "offset 1 of the target"),
+            (TRIMMED, "c1", "a1 c1 a2", "offset 2 of the target"),
+            (TRIMMED, "d1", "a1 b1 c1 d1", "not in the source"),
         ] {
             let found = compare(policy, source, target, (0, 0)).unwrap_err();
             assert!(found.contains(error), "{source} / {target}: {found}");
         }
+    }
+
+    #[test]
+    fn references_to_large_payloads_are_counted() {
+        let mut comparison = Comparison::default();
+        let [source, target] = &mut [log("a b@"), log("a b@")];
+        let compared = comparison.compare_sequences(source, target, 0);
+        crate::signals::runtime()
+            .unwrap()
+            .block_on(compared)
+            .unwrap();
+        assert_eq!((comparison.equal, comparison.references), (2, 1));
     }
 
     #[test]

@@ -26,6 +26,7 @@ const VALIDATION_TIMEOUT_MS: i32 = 30_000;
 #[derive(Clone, Copy)]
 pub enum Resource {
     Topic = 2,
+    Broker = 4,
     Group = 32,
 }
 

@@ -13,7 +13,7 @@ use corelog_mirror::Selection;
 use super::commands::Commands;
 use super::groups::{self, Group, Kind};
 use super::records::{Comparison, Position, Reader};
-use super::{Level, Migration, Report, access, topics};
+use super::{Level, Migration, Report, access, topics, unseen};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::units::counted;
@@ -126,8 +126,9 @@ pub async fn run(migration: &mut Migration, output: &Output) -> Result<String, F
         let detail = "the source has gained or lost a topic during the comparison";
         migration.report.add(Level::Error, "topics", detail);
     }
+    unseen::report(migration, &topics, &source.groups, &target.groups).await?;
     Ok(format!(
-        "it is safe to switch {} and {}, provided that their clients stay stopped in the source",
+        "it is safe to switch the {} and {} that were compared, provided that their clients stay stopped in the source",
         counted(topics.len(), "topic"),
         counted(source.groups.len(), "group")
     ))
@@ -167,8 +168,10 @@ async fn compare_topic(
         copies.open(*copied).await?;
         let deleted = u64::try_from(range.earliest).unwrap_or(0);
         let compared = if is_compacted {
-            let has_expired = deleted > 0 && source_topic.has("cleanup.policy", "delete");
-            (comparison.compare_keys(&mut originals, &mut copies, has_expired)).await
+            // Without retention, the start of the log moves only by compaction, which removes no live key.
+            let has_retention = source_topic.has("cleanup.policy", "delete");
+            let deleted = if has_retention { deleted } else { 0 };
+            (comparison.compare_keys(&mut originals, &mut copies, deleted)).await
         } else {
             (comparison.compare_sequences(&mut originals, &mut copies, deleted)).await
         };
@@ -183,6 +186,7 @@ async fn compare_topic(
             total.equal += comparison.equal;
             total.duplicates += comparison.duplicates;
             total.expired += comparison.expired;
+            total.references += comparison.references;
         }
     }
     let subject = format!("topic {topic}");
@@ -190,12 +194,21 @@ async fn compare_topic(
     report.add(Level::Info, &subject, format!("{equal} equal"));
     for (count, what) in [
         (total.duplicates, "more than once"),
-        (total.expired, "that the source no longer has"),
+        (
+            total.expired,
+            "that the source no longer has, and that could not be compared",
+        ),
     ] {
         if count > 0 {
             let detail = format!("the target has {} {what}", counted(count, "record"));
             report.add(Level::Warning, &subject, detail);
         }
+    }
+    if total.references > 0 {
+        return Err(Failure::new(format!(
+            "the payloads of {} are in the source's object store, and were neither copied nor compared; publish them to the target, and pass --exclude",
+            counted(total.references, "record")
+        )));
     }
     Ok(())
 }
