@@ -48,6 +48,7 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
         .unwrap_or_default();
     let store_url = arguments.store_url()?;
     serve_arguments.extend([String::from("--object-store-url"), store_url]);
+    serve_arguments.push(String::from("--auto-create-topics=true"));
     if let Some(url) = &arguments.schema_registry_url {
         serve_arguments.extend([String::from("--schema-registry-url"), url.clone()]);
     }

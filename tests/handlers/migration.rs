@@ -27,7 +27,12 @@ fn refer_to(address: &str, topic: &str) -> ErrorCode {
 
 #[test]
 fn refused_topic_is_not_created_with_defaults_in_three_zones() {
-    let fixture = Fixture::zones();
+    let fixture = Fixture {
+        cluster: corelog_fixture::Cluster::start_zones_with(|options| {
+            options.cores = 1;
+            options.settings.config.auto_create_topics = true;
+        }),
+    };
     let addresses = fixture.cluster.addresses();
     for refused in [
         json!({ "name": "large", "settings": { "max.message.bytes": "52428800" } }),

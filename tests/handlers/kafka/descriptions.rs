@@ -187,7 +187,9 @@ fn request_metadata(
 
 #[test]
 fn topic_is_auto_created_if_broker_and_client_allow_it() {
-    let fixture = Fixture::start();
+    let fixture = Fixture::new(Broker::start_with(|options| {
+        options.settings.config.auto_create_topics = true
+    }));
     let kafka = &mut Connection::open(&fixture.broker.kafka_address()).unwrap();
     let unknown = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
     assert_eq!(request_metadata(kafka, "new", false), unknown);
@@ -197,12 +199,16 @@ fn topic_is_auto_created_if_broker_and_client_allow_it() {
         request_metadata(kafka, "n/w", true),
         ErrorCode::INVALID_TOPIC_EXCEPTION
     );
+}
 
-    let strict = Fixture::new(Broker::start_with(|options| {
-        options.settings.config.auto_create_topics = false
-    }));
-    let kafka = &mut Connection::open(&strict.broker.kafka_address()).unwrap();
-    assert_eq!(request_metadata(kafka, "new", true), unknown);
+#[test]
+fn misspelled_topic_is_not_created_by_default() {
+    let fixture = Fixture::start();
+    let kafka = &mut Connection::open(&fixture.broker.kafka_address()).unwrap();
+    assert_eq!(
+        request_metadata(kafka, "new", true),
+        ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
+    );
     let topics = kafka
         .request(&MetadataRequest::default(), 12)
         .unwrap()

@@ -87,7 +87,7 @@ fn startup_settings_of_a_broker_are_read_only() {
     assert_eq!(value("broker.id"), Some("1".into()));
     assert_eq!(value("node.id"), Some("1".into()));
     assert_eq!(value("offsets.retention.minutes"), Some("10080".into()));
-    assert_eq!(value("auto.create.topics.enable"), Some("true".into()));
+    assert_eq!(value("auto.create.topics.enable"), Some("false".into()));
     assert_eq!(value("log.retention.ms"), Some("86400000".into()));
     assert!(value("log.dirs").is_some_and(|directory| directory.starts_with('/')));
     for config in &reported.configs {

@@ -142,7 +142,9 @@ fn action_flood_does_not_rotate_the_audit_entries_of_other_tenants() {
 
 #[test]
 fn write_permission_allows_neither_auto_creation_nor_unsafe_recovery() {
-    let secured = two_tenants(Setup::standalone());
+    let secured = two_tenants(
+        Setup::standalone().configure(|options| options.settings.config.auto_create_topics = true),
+    );
     let bob = secured.create_user("shop", "bob", "user");
     secured.allow("shop", "bob", "write", "topic", "*");
     secured.allow("shop", "bob", "read", "group", "billing");

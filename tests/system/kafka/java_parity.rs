@@ -44,7 +44,9 @@ fn java_clients_differ_from_apache_kafka_only_as_documented() {
 
     let corelog = Setup::zones().start();
     // An overloaded machine can starve one broker. The cases compare leaders, which would move away from it.
-    let change = json!({ "settings": { "demote_sick_brokers": "false" } });
+    // Topics are created on first use, as Kafka does by default.
+    let change =
+        json!({ "settings": { "demote_sick_brokers": "false", "auto_create_topics": "true" } });
     corelog.change("PATCH", "/v1/cluster/config", &change);
     record("corelog", &corelog.bootstrap());
     let [expected, actual] = ["kafka", "corelog"].map(recording);

@@ -58,6 +58,8 @@ fn lifecycle_on_three_zones() {
 }
 
 fn lifecycle(setup: Setup) {
+    let setup =
+        setup.configure(|flags| drop(flags.insert("--auto-create-topics".into(), "true".into())));
     let mut secured = setup.start();
     create(&secured);
     check_privileges(&secured);

@@ -28,7 +28,7 @@ pub const BROKERS: [u32; 3] = [1, 2, 3];
 
 /// Small caches and a short producer horizon let the memory reach its final size early in a soak.
 /// Short lifetimes let a row see the deletion of an object.
-const SETTINGS: [&str; 8] = [
+const SETTINGS: [&str; 7] = [
     "--memory-bytes-per-core=64MiB",
     "--tail-cache-bytes-per-core=4MiB",
     "--remote-cache-bytes-per-core=4MiB",
@@ -36,7 +36,6 @@ const SETTINGS: [&str; 8] = [
     "--preallocation-bytes=256MiB",
     "--object-url-ttl-ms=6000",
     "--object-grace-ms=7000",
-    "--auto-create-topics=false",
 ];
 
 /// The partitions of `__consumer_offsets`, all of which a row moves to its victim.

@@ -95,8 +95,8 @@ fn parse_valid<T: core::str::FromStr>(value: &str) -> T {
 }
 
 cluster_settings! {
-    /// Whether a topic is created when a client first refers to it.
-    AutoCreateTopics(auto_create_topics: bool) = Domain::EnabledFlag, Cluster, kafka "auto.create.topics.enable";
+    /// Whether a topic is created when a Kafka client first refers to it. `corelog dev` turns this on.
+    AutoCreateTopics(auto_create_topics: bool) = Domain::Flag, Cluster, kafka "auto.create.topics.enable";
     /// Partitions of a new topic.
     DefaultPartitions(default_partitions: u32) = int(1, TOPIC_PARTITIONS_MAX as i64, 1), Cluster, kafka "num.partitions";
     /// Replicas of each partition of a new topic; -1 for one per zone, or one per broker in a single zone, up to three.
