@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use corelog_cluster::ClusterDirectory;
-use corelog_node::data_directory::{DataDirectory, format_drive};
+use corelog_node::data_directory::{DataDirectory, format_drive, privacy};
 use corelog_node::object_store::DEFAULT_DIRECTORY;
 use corelog_node::{
     AuthenticationMode, Broker, BrokerOptions, FeatureRange, IoBackend, List, MachineShare,
@@ -15,7 +15,8 @@ use corelog_node::{
 use corelog_runtime::test_clock::{TestClock, inherit};
 use corelog_service::ConsoleFiles;
 use corelog_tools::CODE_INTERRUPTED;
-use rustix::process::Signal;
+use rustix::fs::Mode;
+use rustix::process::{Signal, umask};
 use serde::Serialize;
 
 use super::dev_security::{DevSecurity, reject_secured};
@@ -212,8 +213,15 @@ fn stop_on_stdin_close() {
     });
 }
 
+/// Keeps other users out of every file that this process, its libraries and its children create.
+fn restrict_umask() {
+    let others = Mode::from_raw_mode(privacy::OTHERS);
+    umask(umask(others) | others);
+}
+
 /// Runs a standalone broker or a multi-zone cluster on loopback.
 pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
+    restrict_umask();
     stderr::start_queue()?;
     if arguments.zones > 1 {
         return zones::run(arguments, output);
@@ -252,6 +260,7 @@ fn dev_defaults(
         calibration_file: arguments.calibration_file.clone().unwrap_or_default(),
         ..Settings::default()
     };
+    settings.config.auto_create_topics = true;
     if arguments.drives > 1 {
         settings.object_store_url = arguments.store_url()?;
     }
@@ -272,6 +281,7 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
     if arguments.print_settings {
         return print_settings(output);
     }
+    restrict_umask();
     stderr::start_queue()?;
     let settings = settings::load(
         Settings::default(),

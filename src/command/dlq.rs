@@ -4,6 +4,7 @@ mod discard;
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -382,7 +383,11 @@ fn show(show: &ShowArguments, output: &Output) -> Result<(), Failure> {
             }
             return Ok(out.flush()?);
         }
-        let copied = File::create(path).and_then(|mut file| io::copy(&mut &spool.file, &mut file));
+        let mut options = File::options();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        let copied = options
+            .open(path)
+            .and_then(|mut file| io::copy(&mut &spool.file, &mut file));
         copied.map_err(|error| Failure::io(path.display(), &error))?;
     }
     entries

@@ -121,7 +121,7 @@ def check_image(host):
     config = json.loads(run(*buildah, "inspect", container))["OCIv1"]["config"]
 
     command = shlex.join([*buildah, "run", "--isolation=chroot"])
-    variables = "$(env | sed -nE 's/^CORELOG_(BOOTSTRAP|PROFILE)=/--env=&/p')"
+    variables = "$(env | sed -nE 's/^CORELOG_(BOOTSTRAP|PROFILE|AUTHENTICATION|ALLOW_UNAUTHENTICATED)=/--env=&/p')"
     script = f'#!/bin/sh\nexec {command} {variables} {container} -- {shlex.join(config["Entrypoint"])} "$@"\n'
     write_file(Path("wrapper/corelog"), script.encode(), 0o755)
 
@@ -136,9 +136,11 @@ def check_image(host):
     with terminal.serving(serve):
         status = Path(f"/proc/{newest_process()}/status").read_text()
         assert f"Uid:\t{USER}\t" in status and "Seccomp:\t2" in status, status
-        print(terminal.run("curl --silent localhost:8080/metrics | grep ^corelog_io_backend_info"), end="")
-    # `consume --exec` needs a shell, which the image lacks.
-    quick_start(terminal, serve, host)
+        terminal.run("curl --silent --include localhost:8080/v1/topics", "HTTP/1.1 401")
+        login = '--user "admin:$(cat initial-operator-password)"'
+        print(terminal.run(f"curl --silent {login} localhost:8080/metrics | grep ^corelog_io_backend_info"), end="")
+    # The quick start has no credentials, and its `consume --exec` needs a shell, which the image lacks.
+    quick_start(terminal, f"env CORELOG_AUTHENTICATION=optional CORELOG_ALLOW_UNAUTHENTICATED=true {serve}", host)
 
 
 def test():

@@ -495,6 +495,94 @@ fn remedy_of_migrate_verify_changes_only_the_target() {
 }
 
 #[test]
+fn migrate_names_the_different_defaults_and_what_it_has_not_compared() {
+    let [source, target] = [(); 2].map(|()| Shell::start());
+    source.run("topic create refunds -p 1", "");
+    source.run("topic create orders -p 1", "");
+    target.run("topic create orders -p 1", "");
+    target.run("group reset stale --topic orders --to 0", "");
+    let [from, to] = [&source, &target].map(|shell| shell.broker.kafka_address());
+    let migrate = |verb| {
+        source.run(
+            &format!("migrate {verb} orders --source {from} --target {to} --json"),
+            "",
+        )
+    };
+
+    let findings = migrate("verify");
+    for unseen in [
+        "other topics of the source: refunds",
+        "only in the target: stale",
+        "ACLs, users",
+    ] {
+        assert!(findings.contains(unseen), "{findings}");
+    }
+    let findings = migrate("check");
+    assert!(
+        findings.contains("share.auto.offset.reset") && findings.contains("share.isolation.level"),
+        "{findings}"
+    );
+    // `corelog dev` creates topics on first use.
+    assert!(!findings.contains("first use"), "{findings}");
+    target.run("cluster config set auto_create_topics=false", "");
+    assert!(migrate("check").contains("no topic on first use"));
+}
+
+#[test]
+fn stored_data_is_closed_to_other_users() {
+    let store = Scratch::new("store").unwrap();
+    let options = Options {
+        setup: Some("umask 0".into()),
+        arguments: vec![format!(
+            "--object-store-url=file://{}",
+            store.path().display()
+        )],
+        ..Options::default()
+    };
+    let mut shell = Shell {
+        broker: Broker::start(options).unwrap(),
+    };
+    shell.run("topic create t -c corelog.inline.max.bytes=262144", "");
+    shell.run("publish t", &"x".repeat(300_000));
+    let data = shell.broker.data_directory();
+    // The files that other users can reach and read.
+    let readable = |filter: &str| {
+        let mut find = Command::new("find");
+        find.args([&data, store.path()]).args([
+            "-mindepth",
+            "1",
+            "-type",
+            "d",
+            "!",
+            "-perm",
+            "-o=x",
+            "-prune",
+            "-o",
+        ]);
+        let found = find
+            .args(filter.split(' '))
+            .args(["-perm", "-o=r", "-print"])
+            .output()
+            .unwrap();
+        String::from_utf8(found.stdout).unwrap()
+    };
+    assert_eq!(readable("-type f"), "");
+
+    shell.broker.stop().unwrap();
+    let opened = Command::new("chmod")
+        .args(["-R", "o+rX"])
+        .args([&data, store.path()])
+        .status();
+    assert!(opened.unwrap().success());
+    let with_contents = "-type f -size +0 ! -name corelog.* ! -path */ballast/*";
+    assert!(readable(with_contents).contains(store.path().to_str().unwrap()));
+    shell.broker.restart().unwrap();
+    wait::until("the directories are closed", || {
+        readable(with_contents).is_empty()
+    });
+}
+
+#[test]
 fn debug_bundle_has_the_reports_of_the_brokers_that_respond() {
     let shell = Shell::start();
     let scratch = Scratch::new("bundle").unwrap();

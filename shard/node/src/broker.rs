@@ -10,6 +10,7 @@ use corelog_engine::controller::{BrokerStart, ControllerSettings, StartupConfig,
 use corelog_engine::core_state::CoreSettings;
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
 use corelog_engine::metadata::{Address, ClusterSetting, Config, FeatureRange};
+use corelog_engine::tenant::INITIAL_OPERATOR;
 use corelog_net::endpoint::{Endpoint, ListenerAddress};
 use corelog_net::http::payloads::UrlSigner;
 use corelog_net::kafka::{EXTERNAL_LISTENER, NODE_LISTENERS, NODE_STRIDE};
@@ -29,7 +30,7 @@ use crate::data_directory::drives::{any_exists, directory_to_adopt, reject_unfor
 use crate::data_directory::objects::{
     DEFAULT_DIRECTORY, StorePaths, contains_files, missing_directory,
 };
-use crate::data_directory::{BrokenDrives, DataDirectory, FindCluster};
+use crate::data_directory::{AUDIT_NAME, BrokenDrives, DataDirectory, FindCluster};
 use crate::data_loss::remedy;
 use crate::event_loop::{self, CoreAddresses, CoreSetup};
 use crate::handlers::StartHandlers;
@@ -50,7 +51,8 @@ use crate::support::preflight::{Preflight, SettingsLoader, StartSettings};
 use crate::support::schema_relay;
 use crate::support::startup::StartupServer;
 use crate::support::{
-    self, InitialOperator, LogFilter, PeerSettings, SupportOptions, SupportThread, token_keys,
+    self, GENERATED_PASSWORD_NAME, InitialOperator, LogFilter, Password, PeerSettings,
+    SupportOptions, SupportThread, token_keys,
 };
 use crate::tls::peer::PeerIdentity;
 
@@ -342,16 +344,23 @@ impl Broker {
         let audit_drives = support_options.drives.clone();
         let audit_directories = move || {
             let working = audit_drives.working().into_iter();
-            working.map(|(_, path)| path.join("audit")).collect()
+            working.map(|(_, path)| path.join(AUDIT_NAME)).collect()
         };
         let (audit, audit_writers) = AuditLog::start(audit_directories, broker)
             .map_err(|error| BrokerError::new("failed to start the audit log", error))?;
-        support_options.initial_operator =
-            operator_credentials.map(|credentials| InitialOperator {
-                credentials,
-                reset: options.settings.reset_operator_password,
-                audit: audit.clone(),
-            });
+        // The members of a cluster would each generate another password.
+        let generated_file = (options.settings.requires_authentication()
+            && options.cluster.is_none()
+            && operator_credentials.is_none())
+        .then(|| directory.path().join(GENERATED_PASSWORD_NAME));
+        let password = operator_credentials
+            .map(Password::Configured)
+            .or(generated_file.clone().map(Password::Generated));
+        support_options.initial_operator = password.map(|password| InitialOperator {
+            password,
+            reset: options.settings.reset_operator_password,
+            audit: audit.clone(),
+        });
         let incarnation = support_options.start.incarnation;
         let peers = support_options.peers.clone();
         let drives = support_options.drives.clone();
@@ -374,6 +383,11 @@ impl Broker {
         resolved_settings.schema_relay = schema_relay;
         if options.settings.requires_authentication() && !image.registry().has_operator() {
             notices.push(String::from("authentication is required, but the cluster has no operator; set initial_operator_password_file"));
+        } else if let Some(file) = generated_file.filter(|file| file.exists()) {
+            notices.push(format!(
+                "the generated password of the operator {INITIAL_OPERATOR} is in {}",
+                file.display()
+            ));
         }
         if has_default_store
             && options.settings.object_store_url.is_empty()
@@ -915,10 +929,11 @@ fn resolve_settings(
         startup.data_dir = path;
     }
     let configured_hosts = options.settings.http_allowed_hosts.split_terminator(',');
-    let allowed_hosts =
-        configured_hosts
-            .map(str::trim)
-            .chain([options.http.advertised.host.as_str()]);
+    let listeners = [&options.http, &options.kafka]
+        .into_iter()
+        .chain(&options.external_kafka);
+    let advertised_hosts = listeners.map(|listener| listener.advertised.host.as_str());
+    let allowed_hosts = configured_hosts.map(str::trim).chain(advertised_hosts);
     ResolvedSettings {
         startup: Arc::new(startup),
         cluster: directory.cluster().to_string(),

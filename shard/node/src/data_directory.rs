@@ -13,6 +13,7 @@ pub mod loss;
 mod metadata_store;
 mod mounts;
 pub(crate) mod objects;
+pub mod privacy;
 pub mod recovery;
 pub mod segments;
 pub(crate) mod transfer;
@@ -49,6 +50,9 @@ pub(crate) const IDENTITY_NAME: &str = "corelog.identity";
 
 /// The directory of the files that the command has replaced, with a subdirectory for each run.
 pub const LOST_NAME: &str = "lost";
+
+/// The directory of the audit log.
+pub(crate) const AUDIT_NAME: &str = "audit";
 
 /// Name of the lock file.
 const LOCK_NAME: &str = "lock";
@@ -237,7 +241,7 @@ fn check_owner(path: &Path, identity: &DataDirectoryIdentity, broker: BrokerId) 
     Ok(())
 }
 
-/// Takes the exclusive lock on the directory, and makes room for its holder on a full disk.
+/// Takes the exclusive lock on the directory, makes room for its holder on a full disk, and keeps other users out.
 fn lock(path: &Path) -> io::Result<File> {
     // A directory of an unsupported version must stay untouched, so it does not get a lock file.
     read_identity(path)?;
@@ -259,6 +263,7 @@ fn lock_unchecked(path: &Path) -> io::Result<File> {
             TryLockError::Error(error) => error,
         })?;
     ballast::release_for_start(path);
+    privacy::close_drive(path);
     Ok(lock)
 }
 

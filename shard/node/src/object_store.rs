@@ -6,8 +6,8 @@ use corelog_engine::metadata::Image;
 use corelog_engine::tier::format::Kind;
 use corelog_store::{Store, StoreOptions, directory_url};
 
-use crate::data_directory::create_all;
 use crate::data_directory::objects::is_in_use;
+use crate::data_directory::{create_all, privacy};
 
 pub use crate::data_directory::objects::{DEFAULT_DIRECTORY, prefix};
 
@@ -78,9 +78,14 @@ pub(crate) fn open(
     // A broker must start even if its disk is full or the store is down.
     if !is_in_use
         && let Some(directory) = store.directory()
-        && let Err(error) = create_all(&directory.join(prefix))
+        && let Err(error) = create_all(&directory.join(&prefix))
     {
         notices.push(format!("failed to create {}: {error}", store.url()));
+    }
+    if let Some(directory) = store.directory() {
+        // A shared file system may hang.
+        let objects = directory.join(prefix);
+        std::thread::spawn(move || privacy::close(&objects));
     }
     let in_use = || store.directory()?.canonicalize().ok();
     if let Some(default) = default_store

@@ -62,7 +62,7 @@ use tokio::task::JoinSet;
 use self::cleanup::{DeleteRequest, scan_data_directory};
 use self::controller::{run_controller, run_heartbeats, send_to_broker, send_to_controller};
 use self::health_monitor::HealthMonitor;
-pub use self::initial_operator::InitialOperator;
+pub use self::initial_operator::{GENERATED_PASSWORD_NAME, InitialOperator, Password};
 use self::losses::FloorWriter;
 pub use self::metadata_events::LogFilter;
 use self::quotas::QuotaDriver;
@@ -107,7 +107,7 @@ pub struct SupportOptions {
     pub start: BrokerStart,
     /// The feature levels that the broker announces.
     pub feature_levels: FeatureRange,
-    /// The first operator, if one is configured.
+    /// The first operator, if the broker has a password for it.
     pub initial_operator: Option<InitialOperator>,
     /// Default settings for new topics.
     pub defaults: TopicDefaults,

@@ -137,7 +137,8 @@ settings! {
     /// `required`: clients must authenticate. `optional`: a client without credentials is an operator, and credentials
     /// are verified if presented.
     authentication: AuthenticationMode = AuthenticationMode::Optional;
-    /// File with the password of the operator `admin`, which is created if the cluster has no operator; empty for none.
+    /// File with the password of the operator `admin`, which is created if the cluster has no operator. If empty, a standalone
+    /// broker that requires authentication generates the password, as `initial-operator-password` in its data directory.
     initial_operator_password_file: PathBuf = PathBuf::new();
     /// Apply `initial_operator_password_file` even if the cluster has an operator. For recovery from a lost password.
     reset_operator_password: bool = false;
@@ -155,8 +156,8 @@ settings! {
     oauth_audience: String = String::new();
     /// The token claim that holds the user name.
     oauth_subject_claim: String = String::from("sub");
-    /// Comma-separated host names that anonymous HTTP clients may use on loopback, besides `localhost`, IP addresses and
-    /// the advertised host. If set, the restriction applies on all addresses. It prevents DNS rebinding.
+    /// Comma-separated host names that anonymous HTTP clients may use, besides IP addresses, names without a dot and the
+    /// broker's advertised hosts. The restriction prevents DNS rebinding.
     http_allowed_hosts: String = String::new();
     /// Whether the HTTP listener serves the web console at `/`.
     console: bool = true;

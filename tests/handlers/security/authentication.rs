@@ -1,11 +1,13 @@
 //! Passwords, certificates, revocation, and the limits on unauthenticated connections.
 
+use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, SystemTime};
 
 use corelog_fixture::{Broker, all_logs};
-use corelog_harness::access::Stream;
+use corelog_harness::access::{Access, Stream};
 use corelog_harness::wait;
 use corelog_node::{AuthenticationMode, AutoOr};
 use corelog_steps::security::authentication::{
@@ -296,10 +298,70 @@ fn salt_of_an_unknown_user_is_stable_and_depends_on_a_secret() {
 }
 
 #[test]
-fn broker_without_an_operator_is_not_ready() {
+fn standalone_broker_generates_its_operators_password_once() {
+    let mut broker = Broker::start();
+    broker.restart_with(|options| options.settings.authentication = AuthenticationMode::Required);
+    let file = broker.data_directory().join("initial-operator-password");
+    assert_eq!(fs::metadata(&file).unwrap().mode() & 0o777, 0o600);
+    let status = |broker: &Broker| {
+        broker
+            .http()
+            .unwrap()
+            .request("GET", "/v1/topics", b"")
+            .unwrap()
+            .status
+    };
+    assert_eq!(status(&broker), 401);
+    let password = fs::read_to_string(&file).unwrap();
+    broker.access = Access::default().with_password(OPERATOR, password.trim());
+    assert_eq!(status(&broker), 200);
+
+    fs::remove_file(&file).unwrap();
+    broker.restart();
+    assert_eq!(status(&broker), 200);
+    assert!(!file.exists());
+    assert!(!all_logs().contains(password.trim()));
+}
+
+#[test]
+fn anonymous_request_needs_a_known_host_name() {
     let broker = Broker::start_with(|options| {
-        options.settings.authentication = AuthenticationMode::Required
+        options.settings.http_allowed_hosts = "proxy.example".into();
+        options.kafka.advertised.host = "broker.example".into();
+        let mut external = options.kafka.clone();
+        external.advertised.host = "outside.example".into();
+        options.external_kafka = Some(external);
     });
+    for path in ["/health/live", "/metrics", "/v1/topics"] {
+        for (host, status) in [
+            ("site.example", 403),
+            ("10.0.0.7:8080", 200),
+            ("broker-a:8080", 200),
+            ("proxy.example", 200),
+            ("broker.example:8080", 200),
+            ("outside.example:8080", 200),
+        ] {
+            let mut socket = TcpStream::connect(broker.http_address()).unwrap();
+            write!(
+                socket,
+                "GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n"
+            )
+            .unwrap();
+            let response = read_until_closed(&socket);
+            assert!(
+                response.starts_with(&format!("HTTP/1.1 {status}")),
+                "{host}{path}: {response}"
+            );
+        }
+    }
+}
+
+#[test]
+fn broker_without_an_operator_is_not_ready() {
+    let mut broker = Broker::start();
+    // The broker cannot store a generated password.
+    fs::create_dir(broker.data_directory().join("initial-operator-password")).unwrap();
+    broker.restart_with(|options| options.settings.authentication = AuthenticationMode::Required);
     let response = wait::for_value("the broker has started", || {
         broker
             .http()

@@ -136,5 +136,12 @@ securityContext:
 {{- range $key, $value := .Values.settings }}
 {{- $_ := set $settings $key $value }}
 {{- end }}
+{{- /* The names of the Services, which no broker advertises. Those in `settings` are added. */}}
+{{- $hosts := compact (list (get $settings "http_allowed_hosts")) }}
+{{- range list (include "corelog.name" .) (print (include "corelog.name" .) "-brokers") }}
+{{- $short := print . "." $.Release.Namespace }}
+{{- $hosts = concat $hosts (list $short (print $short ".svc") (print $short ".svc." $.Values.clusterDomain)) }}
+{{- end }}
+{{- $_ := set $settings "http_allowed_hosts" (join "," $hosts) }}
 {{- toJson $settings }}
 {{- end }}

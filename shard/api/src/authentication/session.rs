@@ -114,11 +114,6 @@ impl Session {
         current.as_ref().map(|(login, _)| Rc::clone(&login.user))
     }
 
-    /// The client's address.
-    pub(crate) fn client(&self) -> IpAddr {
-        self.client
-    }
-
     /// Checks that credentials may be sent on this connection.
     pub(crate) fn check_transport(&self) -> Result<(), AuthError> {
         let is_allowed = self.is_tls.get()

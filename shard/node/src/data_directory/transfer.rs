@@ -27,7 +27,7 @@ use super::drives::Drive;
 use super::{LOST_NAME, create_all, ignore_not_found, list_names, parse_log_name};
 use crate::randomness::random_id;
 
-const INCOMING_NAME: &str = "incoming";
+pub(super) const INCOMING_NAME: &str = "incoming";
 pub(super) const OUTGOING_NAME: &str = "outgoing";
 
 /// The copy is synced after this many bytes, so that appends never wait behind a large writeback.

@@ -28,7 +28,7 @@ const BASIC_CHALLENGE: HeaderValue =
 const BEARER_CHALLENGE: HeaderValue = HeaderValue::from_static("Bearer realm=\"corelog\"");
 
 /// Passes the request to `serve` with the service of its sender, or rejects it. The files of the
-/// console are served to anyone.
+/// console need no credentials.
 pub(super) async fn authenticated(
     shard: &Shard,
     console: &ConsoleFiles,
@@ -40,18 +40,20 @@ pub(super) async fn authenticated(
     // A Basic challenge makes a browser open its own dialog, also for a script that has a login form.
     let is_script = request.headers().contains_key(REQUESTED_WITH);
     let file = console.respond(&request);
-    let mut response = match file {
-        Some(file) => {
-            let status_class = (file.status().as_u16() / 100) as u8;
-            let counter = Counter::HttpResponse(ROUTE_LABEL, status_class);
-            shard.counters.increment(counter);
-            file
-        }
-        None => match identify(shard, session, &request).await {
-            Ok(service) => serve(service, request).await,
-            Err(problem) => reject_unrouted(shard, request.headers(), problem),
-        },
-    };
+    let mut response =
+        match file.map(|file| require_known_host(shard, session, &request).map(|()| file)) {
+            Some(Err(problem)) => reject_unrouted(shard, request.headers(), problem),
+            Some(Ok(file)) => {
+                let status_class = (file.status().as_u16() / 100) as u8;
+                let counter = Counter::HttpResponse(ROUTE_LABEL, status_class);
+                shard.counters.increment(counter);
+                file
+            }
+            None => match identify(shard, session, &request).await {
+                Ok(service) => serve(service, request).await,
+                Err(problem) => reject_unrouted(shard, request.headers(), problem),
+            },
+        };
     let is_challenge = response.status() == StatusCode::UNAUTHORIZED;
     let headers = response.headers_mut();
     if is_challenge {
@@ -95,18 +97,33 @@ async fn identify(
         return log_in(session, header).await;
     }
     if matches!(request.uri().path(), "/health/live" | "/health/ready") {
+        require_known_host(shard, session, request)?;
         return Ok(session.anonymous(Routing::Cluster));
     }
     let service = session.log_in_implicitly(Routing::Cluster)?;
+    require_known_host(shard, session, request)?;
     if !session.has_certificate() {
-        let settings = shard.settings();
-        let restricts_remote_hosts = !settings.startup.http_allowed_hosts.is_empty();
-        if restricts_remote_hosts || session.client().is_loopback() {
-            check_host(host, &settings.allowed_hosts).inspect_err(count)?;
-        }
         shard.counters.increment(Counter::AnonymousRequest);
     }
     Ok(service)
+}
+
+/// Rejects a request without credentials that may come from a web page after DNS rebinding. The client's address does not tell,
+/// because behind a published port or a proxy, a browser on the same machine does not arrive from loopback.
+fn require_known_host(
+    shard: &Shard,
+    session: &Session,
+    request: &Request<Incoming>,
+) -> Result<(), Problem> {
+    if session.has_certificate() {
+        return Ok(());
+    }
+    let host = request.headers().get(HOST).map(HeaderValue::as_bytes);
+    check_host(host.unwrap_or_default(), &shard.settings().allowed_hosts).inspect_err(|_| {
+        shard
+            .counters
+            .record_rejection(AdmissionRejection::CrossOrigin)
+    })
 }
 
 /// A browser does not add the token by itself, so requests from other origins need no protection.
