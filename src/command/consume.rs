@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
+use corelog_cli::shell::ShellCommand;
 use corelog_client::core::{
     ConsumedRecords, ConsumerSettings, FetchError, GroupError, GroupProtocol, GroupSettings,
     Isolation, StartAt, StoredPayload,
@@ -105,7 +106,7 @@ pub struct ConsumeArguments {
     /// Print records with a template such as '%t %p %o %k %v\n': %t topic, %p partition, %o offset,
     /// %k key, %v or %s value, %K key size, %V or %S value size, %T or %d timestamp, %h headers, %I id.
     /// Keys and values take {json}, {hex} or {base64}. `json` prints JSON objects. '%v' writes payloads byte
-    /// for byte.
+    /// for byte, except to a terminal.
     #[arg(short, long, value_name = "TEMPLATE", conflicts_with_all = ["print_key", "key_delimiter", "json"])]
     format: Option<RecordFormat>,
     /// Read only these partitions, separated by commas. -1 selects all.
@@ -370,7 +371,11 @@ fn with_hint(arguments: &ConsumeArguments, error: ClientError) -> Failure {
     match (&arguments.group, &error) {
         (Some(group), ClientError::Fetch(FetchError::OutOfRange { topic, .. })) => {
             Failure::new(format!(
-                "{error}; reset the offsets with `corelog group reset {group} --topic {topic} --to earliest`"
+                "{error}; reset the offsets with `{}`",
+                ShellCommand::new("group reset")
+                    .operand(group)
+                    .option("topic", topic)
+                    .option("to", "earliest")
             ))
         }
         (Some(group), _)

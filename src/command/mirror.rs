@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use corelog_cli::named_profiles;
+use corelog_cli::shell;
 use corelog_client::tokio::Client;
 use corelog_mirror::promotion::{self, FailbackState, Promotion};
 use corelog_mirror::{
@@ -348,8 +349,9 @@ async fn switchover(arguments: &SwitchoverArguments, output: &Output) -> Result<
         "every record"
     };
     output.note(&format!(
-        "{target} is the primary and has {records}; move the clients, and start `corelog mirror run` for the same topics with --source {target} --target {}",
-        link.source,
+        "{target} is the primary and has {records}; move the clients, and start `corelog mirror run` for the same topics with {} {}",
+        shell::option("source", &link.target.target),
+        shell::option("target", &link.source),
         target = link.target.target
     ));
     Ok(())

@@ -10,6 +10,7 @@ use corelog_api::groups::{Group, GroupType, PartitionLag, SharePartition, Withhe
 use corelog_api::share::Stall;
 use corelog_api::users::Role;
 use corelog_api::{Verbatim, operations};
+use corelog_cli::shell::ShellCommand;
 use corelog_client::admin::{AdminClient, AdminError};
 
 use crate::command::tenant::{TenantConnection, in_tenant};
@@ -222,10 +223,11 @@ fn loss_note(group: &str, entry: &PartitionLag<'_>) -> Option<String> {
     let stall = entry.share.as_ref().and_then(|share| share.stall.as_ref());
     let remedy = if stall.is_some_and(|stall| *stall == Stall::Gap) {
         format!(
-            " To keep order, it delivers nothing until you run `corelog group skip {} --topic {} --partition {}`.",
-            escape(group),
-            entry.topic,
-            entry.partition
+            " To keep order, it delivers nothing until you run `{}`.",
+            ShellCommand::new("group skip")
+                .operand(group)
+                .option("topic", &entry.topic)
+                .option("partition", entry.partition)
         )
     } else {
         String::new()

@@ -211,7 +211,8 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
     if (grows || sets_order) && describe().is_ok_and(is_partitioner_undecided) {
         output.note(&format!(
             "the keys of {topic} fit several partitioners, so the next keys choose one; if different clients publish to it, name that of \
-             its Kafka producers with `corelog topic alter {topic} --config corelog.partitioner=murmur2|crc32|fnv1a` (docs/partitions.md)"
+             its Kafka producers with `{}`, where NAME is murmur2, crc32 or fnv1a (docs/partitions.md)",
+ ShellCommand::new("topic alter").operand(topic).option("config", "corelog.partitioner=NAME")
         ));
     }
     let status = if dry_run {

@@ -5,11 +5,11 @@ use std::{env, io};
 
 use clap::Args;
 use corelog_api::problem::Problem;
+use corelog_base::shell::quote;
 use corelog_client::admin::{AdminClient, AdminError, BrokerFailure, FailureCause};
 use corelog_client::tokio::Client;
 use corelog_client::transport::ClientSettings;
 use corelog_client::wire::{DescribeConfigsRequest, DescribeConfigsResource, ErrorCode};
-use corelog_cluster::shell_quote;
 
 use crate::connection::{self, Bootstrap, parse_addresses};
 use crate::failure::Failure;
@@ -69,7 +69,7 @@ impl ConnectionArguments {
         fn flag(name: &str, variable: &str, value: Option<impl AsRef<OsStr>>) -> Option<String> {
             let value = value?;
             (!is_inherited(variable, &value))
-                .then(|| format!("--{name}={}", shell_quote(value.as_ref())))
+                .then(|| format!("--{name}={}", quote(value.as_ref().display())))
         }
 
         let Bootstrap {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use corelog_base::encoding;
 use corelog_base::ids::Offset;
+use corelog_base::shell;
 use corelog_client::wire::{
     AlterShareGroupOffsetsRequest, AlterShareOffsetsPartition, AlterShareOffsetsTopic,
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult,
@@ -167,7 +168,8 @@ fn require_deliverable(
         let mut topics = group.incomplete_topics.iter();
         if let Some(topic) = topics.find(|topic| is_switched(topic)) {
             return Err(MirrorError::new(format!(
-                "group {name} has a delayed or failed message that topic {topic} has deleted, so the target cannot deliver it; process the message, or accept its loss with --exclude-group {name}"
+                "group {name} has a delayed or failed message that topic {topic} has deleted, so the target cannot deliver it; process the message, or accept its loss with {}",
+                shell::option("exclude-group", name)
             )));
         }
         let mut topics = group.topics_with_skips.iter();

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use corelog_base::shell::ShellCommand;
 use corelog_batch::{BatchBuilder, BatchOptions};
 use corelog_client::transport::{NewTopic, wall_ms};
 use corelog_client::wire::{
@@ -109,7 +110,7 @@ async fn settle(
         let settled = topic.settled_ends().map(|ends| (topic, ends));
         settled.ok_or_else(|| {
             MirrorError::new(format!(
-                "topic {name} still has an open transaction or a partition without a leader; see `corelog transaction list --topic {name}` and `corelog cluster health`"
+                "topic {name} still has an open transaction or a partition without a leader; see `{}` and `corelog cluster health`", ShellCommand::new("transaction list").option("topic", name)
             ))
         })
     })
@@ -136,7 +137,7 @@ impl History {
         let latest = self.by_key.get(name.as_bytes()).map(Result::as_ref);
         latest.transpose().map_err(|error| {
             MirrorError::new(format!(
-                "topic {PROMOTIONS_TOPIC} has an invalid record with the key {name}: {error}; delete it with `corelog publish {PROMOTIONS_TOPIC} -K : -Z {name}:`"
+                "topic {PROMOTIONS_TOPIC} has an invalid record with the key {name}: {error}; delete it with `{}`", ShellCommand::new("publish -K : -Z").operand(PROMOTIONS_TOPIC).operand(format!("{name}:"))
             ))
         })
     }
