@@ -110,6 +110,10 @@ def check_monitoring(kubelet):
     target = f"{host}:{container_port(api(f'{CORE}/pods/{BROKERS[0]}'), endpoint['port'])}"
     options = ["--cacert", "scrape.pem", "--user", f"{user}:{password}", "--resolve", f"{target}:{kubelet.containers[BROKERS[0]].address}"]
     assert "corelog_build_info" in run("curl", "--silent", "--show-error", *options, f"{endpoint['scheme']}://{target}/metrics")
+    # A probe has no credentials, so it must name the broker or one of its Services.
+    for name, status in [(host, "200"), ("site.test", "403")]:
+        probe = ["--header", f"Host: {name}", "--output", "/dev/null", "--write-out", "%{http_code}"]
+        assert run("curl", "--silent", *options[:2], *options[4:], *probe, f"{endpoint['scheme']}://{target}/health/live") == status
     groups = api(f"{resources}/prometheusrules/corelog")["spec"]["groups"]
     assert sum(len(group["rules"]) for group in groups) == (CHART / "files/alerts.yaml").read_text().count("- alert:")
     assert groups[0]["rules"][0]["annotations"]["runbook_url"].startswith("https://docs.test/runbooks.html#")
