@@ -6,7 +6,7 @@ use std::error::Error;
 use corelog_api::schemas::RegisteredSchema;
 use prost_reflect::prost::encoding::decode_varint;
 use prost_reflect::prost_types::{
-    DescriptorProto, EnumDescriptorProto, FileDescriptorProto, UninterpretedOption,
+    DescriptorProto, EnumDescriptorProto, FileDescriptorProto, MessageOptions, UninterpretedOption,
 };
 use prost_reflect::{DynamicMessage, FileDescriptor, MessageDescriptor, SerializeOptions};
 use protox::Compiler;
@@ -77,6 +77,14 @@ fn simplify_message(message: &mut DescriptorProto, scope: &str) -> Result<(), St
     for enumeration in &mut message.enum_type {
         simplify_enum(enumeration, &full_name)?;
     }
+    // An index counts the messages in the text, including a map entry that is written out. The options of that one are not
+    // evaluated yet, so this moves only the entries that the parser has generated for `map<...>` to the end.
+    message.nested_type.sort_by_key(|nested| {
+        nested
+            .options
+            .as_ref()
+            .is_some_and(MessageOptions::map_entry)
+    });
     message
         .nested_type
         .iter_mut()
@@ -150,12 +158,8 @@ impl ProtobufCodec {
         let first = if length == 0 { 0 } else { read_index(data)? };
         let mut message = self.file.messages().nth(first)?;
         for _ in 1..length {
-            // The entry types of maps are not part of the schema's text.
-            let nested = message
-                .child_messages()
-                .filter(|child| !child.is_map_entry())
-                .nth(read_index(data)?)?;
-            message = nested;
+            let nested = message.child_messages().nth(read_index(data)?);
+            message = nested.filter(|nested| !nested.is_map_entry())?;
         }
         Some(message)
     }

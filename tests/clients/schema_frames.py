@@ -198,6 +198,20 @@ def add_avro_defaults():
     add("Avro defaults", (801).to_bytes(5, "big") + b"\x02", json={"size": 1})
 
 
+def add_protobuf_maps():
+    """Confluent's Java serializer registers the entry type of a map as a nested message, which then has an index."""
+    events = "message Paid { int32 paid_cents = 1; } message Refunded { int32 refunded_cents = 1; }"
+    entry = "message LabelsEntry { option map_entry = true; string key = 1; string value = 2; }"
+    for schema_id, labels in [(802, "map<string, string> labels = 1;"), (803, f"repeated LabelsEntry labels = 1; {entry}")]:
+        text = f'syntax = "proto3"; message Order {{ {labels} {events} }}'
+        responses[f"/schemas/ids/{schema_id}"] = {"schemaType": "PROTOBUF", "schema": text}
+    short, written = (802).to_bytes(5, "big"), (803).to_bytes(5, "big")
+    add("Protobuf message after a map", short + b"\x04\0\x02\x08\x07", json={"refunded_cents": 7})
+    add("Protobuf index past the messages", short + b"\x04\0\x04", error="no message with this index")
+    add("Protobuf message after a map entry", written + b"\x04\0\x02\x08\x07", json={"paid_cents": 7})
+    add("Protobuf map with an entry type", written + b"\0\x0a\x06\x0a\x01k\x12\x01v", json={"labels": {"k": "v"}})
+
+
 def add_json():
     value = {"id": 7, "note": "a\nb"}
     frame = serialize(JSONSerializer(json.dumps({"title": "Order", "type": "object"}), client), value)
@@ -224,4 +238,5 @@ add_protobuf_options()
 add_avro_defaults()
 add_json()
 add_unusable_schemas()
+add_protobuf_maps()
 print(json.dumps({"registry": responses, "cases": cases}, indent=1))

@@ -51,7 +51,8 @@ function describeMessage(message, kinds) {
     return descriptor;
   });
   const oneofDecl = message.oneofsArray.map(({ name }) => ({ name }));
-  return { name: message.name, field, oneofDecl, nestedType, enumType: describeEnums(message) };
+  const options = { mapEntry: message.options?.map_entry === true };
+  return { name: message.name, field, oneofDecl, options, nestedType, enumType: describeEnums(message) };
 }
 
 /** Returns the descriptors of the root file and its imports. `sources` has the text of each file by its import path. */
@@ -100,7 +101,11 @@ function describeFiles(sources) {
 function readMessageType(reader, file) {
   const length = reader.sint32();
   let type = file.messages[length === 0 ? 0 : reader.sint32()];
-  for (let level = 1; type && level < length; level++) type = type.nestedMessages[reader.sint32()];
+  for (let level = 1; type && level < length; level++) {
+    // An index counts the messages in the text, including a map entry that is written out. `nestedMessages` omits those.
+    const declared = type.proto.nestedType[reader.sint32()];
+    type = type.nestedMessages.find(({ name }) => name === declared?.name);
+  }
   if (!type || length < 0) throw new Error("the schema has no message with this index");
   return type;
 }
