@@ -8,7 +8,6 @@ pub mod next_start;
 pub mod reference;
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::Path;
 
 use corelog_node::{Setting, Settings, SettingsError};
@@ -31,7 +30,7 @@ pub fn load(
 ) -> Result<Settings, Failure> {
     let mut loader = Loader::new(defaults);
     if let Some(path) = config {
-        let text = fs::read_to_string(path).map_err(|error| {
+        let text = corelog_text::read_file(path).map_err(|error| {
             Failure::usage(format!(
                 "failed to read configuration file {}: {error}",
                 path.display()

@@ -5,7 +5,6 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
 use std::rc::{Rc, Weak};
@@ -87,7 +86,8 @@ pub fn hash_password_file(path: &Path) -> Result<Vec<ScramCredential>, String> {
 
 /// Reads the password in a file and checks its length.
 pub fn read_password_file(path: &Path) -> Result<String, String> {
-    let text = fs::read_to_string(path).map_err(|error| format!("{}: {error}", path.display()))?;
+    let text =
+        corelog_text::read_file(path).map_err(|error| format!("{}: {error}", path.display()))?;
     let password = text.trim_end_matches(['\r', '\n']);
     check_length(password).map(|()| password.to_owned())
 }

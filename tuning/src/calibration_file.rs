@@ -1,13 +1,10 @@
 //! Reads and writes the output file of `tune calibrate`.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::path::Path;
 
 use crate::calibration::{CALIBRATION_FORMAT, Calibration};
-
-/// Size limit. A real calibration file is a few hundred kilobytes.
-const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// A calibration and the file that it was read from.
 #[derive(Clone, Debug)]
@@ -46,13 +43,8 @@ pub fn read_partial(file: &Path) -> Result<CalibrationFile, String> {
         }
         _ => file_error(&error),
     })?;
-    let mut text = String::new();
-    // Limit the read itself, because device files report no length.
-    let read = reader.take(FILE_BYTES_MAX + 1).read_to_string(&mut text);
-    read.map_err(|error| file_error(&error))?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(file_error(&"too large for a calibration file"));
-    }
+    let text = corelog_text::read(reader, corelog_text::FILE_BYTES_MAX);
+    let text = text.map_err(|error| file_error(&error))?;
     let calibration = parse(&text).map_err(|error| file_error(&error))?;
     Ok(CalibrationFile { calibration, text })
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{fmt, fs, io};
+use std::{fmt, io};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use corelog_api::problem::Problem;
@@ -148,7 +148,7 @@ pub fn load_tls(settings: &TlsSettings) -> io::Result<TlsConfig> {
 }
 
 fn read(path: &Path) -> io::Result<Vec<u8>> {
-    fs::read(path)
+    corelog_text::read_pem(path)
         .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
 }
 

@@ -10,7 +10,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::rustls::client::WantsClientCert;
 use tokio_rustls::rustls::crypto::{CryptoProvider, ring};
-use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::{ClientConfig, ConfigBuilder, RootCertStore};
 
@@ -62,7 +62,7 @@ impl Tls {
         let config = match &settings.certificate {
             None => config.with_no_client_auth(),
             Some(files) => {
-                let key = PrivateKeyDer::from_pem_file(&files.key_file);
+                let key = read(&files.key_file).and_then(|pem| PrivateKeyDer::from_pem_slice(&pem));
                 let key = key.map_err(|error| pem_error(&files.key_file, "private key", &error))?;
                 let chain = certificates(&files.chain_file)?;
                 let config = config.with_client_auth_cert(chain, key);
@@ -133,8 +133,12 @@ pub(crate) fn crypto_provider() -> Arc<CryptoProvider> {
     installed.unwrap_or_else(|| Arc::new(ring()))
 }
 
+fn read(file: &Path) -> Result<Vec<u8>, pem::Error> {
+    corelog_text::read_pem(file).map_err(pem::Error::Io)
+}
+
 fn certificates(file: &Path) -> io::Result<Vec<CertificateDer<'static>>> {
-    let parsed = CertificateDer::pem_file_iter(file).and_then(Iterator::collect);
+    let parsed = read(file).and_then(|pem| CertificateDer::pem_slice_iter(&pem).collect());
     let parsed: Vec<_> = parsed.map_err(|error| pem_error(file, "certificate", &error))?;
     if parsed.is_empty() {
         return Err(pem_error(file, "certificate", &"no certificates found"));

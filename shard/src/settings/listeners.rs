@@ -119,6 +119,9 @@ impl Settings {
                  shared secret to authenticate brokers"
             ))
         })?;
+        // A secret may also consist of random bytes, which are not text.
+        let text = corelog_text::read(&*secret, corelog_text::FILE_BYTES_MAX);
+        let secret = text.map_or(secret, String::into_bytes);
         if secret.trim_ascii().len() < SECRET_BYTES_MIN {
             return Err(SettingsError::invalid(format!(
                 "the secret in cluster_secret_file = {path} is too short; use at least \

@@ -7,7 +7,6 @@
 
 use std::fmt::Display;
 use std::fs::File;
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -403,15 +402,8 @@ struct PemFile {
 
 impl PemFile {
     fn read(setting: &'static str, path: &Path) -> Self {
-        let contents = File::open(path).and_then(|file| {
-            let mut contents = Vec::new();
-            if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut contents)? as u64 > FILE_BYTES_MAX {
-                return Err(io::Error::other(format!(
-                    "larger than {FILE_BYTES_MAX} bytes"
-                )));
-            }
-            Ok(contents)
-        });
+        let contents =
+            File::open(path).and_then(|file| corelog_text::read_bytes(file, FILE_BYTES_MAX));
         Self {
             setting,
             path: path.to_owned(),

@@ -1,7 +1,7 @@
 //! The configuration of a store.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -104,14 +104,9 @@ impl StoreOptions {
         }
         if let Some(path) = &self.options_file {
             let source = format!("object_store_options_file = {}", path.display());
-            let mut text = String::new();
-            File::open(path)
-                .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
+            let text = File::open(path)
+                .and_then(|file| corelog_text::read(file, FILE_BYTES_MAX))
                 .map_err(|error| Error::Invalid(format!("failed to read {source}: {error}")))?;
-            if text.len() as u64 > FILE_BYTES_MAX {
-                let message = format!("{source} exceeds {FILE_BYTES_MAX} bytes");
-                return Err(Error::Invalid(message));
-            }
             entries.extend(parse(&source, text.lines())?);
         }
         Ok(entries)

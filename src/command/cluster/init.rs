@@ -1,7 +1,6 @@
 //! `cluster init`: writes the certificates, secrets and configurations of a new cluster.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -95,7 +94,7 @@ impl InitArguments {
             )));
         }
         let secret_store_options = self.object_store_options_file.as_ref().map(|path| {
-            fs::read_to_string(path)
+            corelog_text::read_file(path)
                 .map_err(|error| Failure::io(format!("failed to read {}", path.display()), &error))
         });
         let brokers = self.brokers.iter().cloned().zip(1..);

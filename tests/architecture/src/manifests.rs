@@ -10,6 +10,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corelog-batch", &[]),
     ("corelog-wire", &[]),
     ("corelog-api", &[]),
+    ("corelog-text", &[]),
     ("corelog-base", &["corelog-batch"]),
     ("corelog-log", &["corelog-batch", "corelog-base"]),
     ("corelog-metadata", &["corelog-batch", "corelog-base"]),
@@ -36,13 +37,18 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "corelog-control",
         &["corelog-base", "corelog-metadata", "corelog-engine"],
     ),
-    ("corelog-tuning", &["corelog-base"]),
+    ("corelog-tuning", &["corelog-base", "corelog-text"]),
     ("corelog-analysis", &["corelog-tuning"]),
     ("corelog-runtime", &["corelog-base"]),
-    ("corelog-store", &[]),
+    ("corelog-store", &["corelog-text"]),
     (
         "corelog-client",
-        &["corelog-batch", "corelog-wire", "corelog-api"],
+        &[
+            "corelog-batch",
+            "corelog-wire",
+            "corelog-api",
+            "corelog-text",
+        ],
     ),
     (
         "corelog-mirror",
@@ -62,6 +68,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "corelog-tuning",
             "corelog-runtime",
             "corelog-store",
+            "corelog-text",
         ],
     ),
     // The next two do not depend on each other, so they compile in parallel.
@@ -91,6 +98,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "corelog-runtime",
             "corelog-store",
             "corelog-shard",
+            "corelog-text",
         ],
     ),
     ("corelog-allocator", &["corelog-runtime"]),
@@ -110,7 +118,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corelog-tools", &["corelog-client"]),
     (
         "corelog-cluster",
-        &["corelog-base", "corelog-client", "corelog-tools"],
+        &["corelog-base", "corelog-client", "corelog-tools", "corelog-text"],
     ),
     (
         "corelog-canary",
@@ -148,6 +156,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "corelog-client",
             "corelog-tools",
             "corelog-cluster",
+            "corelog-text",
         ],
     ),
     ("corelog-bench", ALL),
@@ -216,6 +225,7 @@ const ALL: &[&str] = &[
     "corelog-harness",
     "corelog-fuzzer",
     "corelog-steps",
+    "corelog-text",
 ];
 
 /// The crates that only `corelog-bench` links, which keeps them out of the broker and its build.

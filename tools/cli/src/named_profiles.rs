@@ -57,7 +57,8 @@ pub fn current() -> Result<Option<String>, Failure> {
     if !path.exists() {
         return Ok(None);
     }
-    let text = fs::read_to_string(&path).map_err(|error| Failure::io(path.display(), &error))?;
+    let text =
+        corelog_text::read_file(&path).map_err(|error| Failure::io(path.display(), &error))?;
     Ok(Some(text.trim().to_owned()))
 }
 

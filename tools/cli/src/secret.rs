@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::fs::{self, File};
-use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -43,7 +43,7 @@ impl Secret {
 
     /// Reads a file, ignoring a trailing line break.
     pub fn from_file(path: &Path) -> Result<Self, Failure> {
-        Self::from_line(path.display(), fs::read_to_string(path))
+        Self::from_line(path.display(), corelog_text::read_file(path))
     }
 
     /// Reads one line of standard input. On a terminal, prompts for it and disables the echo.
@@ -56,7 +56,8 @@ impl Secret {
         };
         configure_terminal("-echo", "Password: ");
         let mut line = String::new();
-        let read = io::stdin().lock().take(LINE_BYTES_MAX).read_line(&mut line);
+        let read = corelog_text::decode(io::stdin().lock())
+            .and_then(|text| BufReader::new(text.take(LINE_BYTES_MAX)).read_line(&mut line));
         configure_terminal("echo", "\n");
         Self::from_line("standard input", read.map(|_| line))
     }

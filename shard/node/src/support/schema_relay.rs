@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::{self, Read};
 use std::sync::{Arc, Weak};
-use std::{fmt, fs, thread};
+use std::{fmt, thread};
 
 use corelog_net::operations::schemas::{RegisteredSchema, SchemaError, basic_credentials, look_up};
 use corelog_runtime::channel::{Receiver, bounded};
@@ -81,7 +81,7 @@ fn run(settings: &Settings, lookup: &Lookup) -> Result<RegisteredSchema, SchemaE
     };
     let agent = agent(settings).map_err(|error| unreachable(&error))?;
     let credentials = optional_path(&settings.schema_registry_credentials_file)
-        .map(fs::read_to_string)
+        .map(corelog_text::read_file)
         .transpose();
     let credentials = credentials
         .map_err(|error| unreachable(&format!("schema_registry_credentials_file: {error}")))?;

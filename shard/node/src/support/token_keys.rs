@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use corelog_net::auth::token::{KEY_SET_BYTES_MAX, TokenPolicy, TokenValidator};
 use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use tokio::sync::watch;
 use ureq::Agent;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
@@ -124,10 +124,7 @@ impl KeyLoader {
             ),
             None => Box::new(File::open(&settings.oauth_jwks)?),
         };
-        let mut document = Vec::new();
-        source
-            .take(KEY_SET_BYTES_MAX as u64 + 1)
-            .read_to_end(&mut document)?;
+        let document = corelog_text::read_bytes(source, KEY_SET_BYTES_MAX as u64)?;
         let policy = TokenPolicy {
             issuer: settings.oauth_issuer.clone(),
             audience: settings.oauth_audience.clone(),
@@ -144,8 +141,9 @@ pub(super) fn tls_config(
     ca_file: Option<&Path>,
 ) -> Result<TlsConfig, Box<dyn Error>> {
     let roots: Vec<CertificateDer<'_>> = match ca_file {
-        Some(path) => CertificateDer::pem_file_iter(path)
-            .and_then(Iterator::collect)
+        Some(path) => corelog_text::read_pem(path)
+            .map_err(pem::Error::Io)
+            .and_then(|pem| CertificateDer::pem_slice_iter(&pem).collect())
             .map_err(|error| format!("{setting} = {}: {error}", path.display()))?,
         None => rustls_native_certs::load_native_certs().certs,
     };

@@ -1,6 +1,5 @@
 //! Loads built-in scenarios and scenario files.
 
-use std::fs;
 use std::path::Path;
 
 use corelog_analysis::scenario::Scenario;
@@ -58,7 +57,7 @@ pub fn find(name_or_path: &str) -> Result<(String, String), Failure> {
         return Ok(((*name).to_owned(), (*file).to_owned()));
     }
     let path = Path::new(name_or_path);
-    let file = fs::read_to_string(path).map_err(|error| {
+    let file = corelog_text::read_file(path).map_err(|error| {
         Failure::usage(format!(
             "{name_or_path}: {error}; `corelog bench run --list` lists the built-in scenarios"
         ))

@@ -180,7 +180,7 @@ fn list(directory: &Path) -> Result<Vec<String>, Error> {
 }
 
 fn read(path: &Path) -> Result<String, Error> {
-    fs::read_to_string(path).map_err(failed("read", path))
+    corelog_text::read_file(path).map_err(failed("read", path))
 }
 
 fn failed(action: &str, path: &Path) -> impl Fn(io::Error) -> Error {
