@@ -1,5 +1,7 @@
 //! `publish`: publishes each argument or input line as a record, or a whole file as one record.
 
+mod lines;
+
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::io::{self, Read};
@@ -16,10 +18,10 @@ use corelog_tools::StopRequest;
 use indicatif::ProgressBar;
 use serde::Serialize;
 use tokio::fs::File;
-use tokio::io::{AsyncBufRead, AsyncBufReadExt, BufReader, stdin};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
+use self::lines::{find, read_chunks};
 use super::record_format::unescape;
 use super::spool::temporary_file;
 use super::{Bootstrap, check_own_topic};
@@ -28,7 +30,6 @@ use crate::output::{Output, Unit};
 use crate::signals::{runtime, stop_on_signal};
 use crate::units::{BYTES, MILLISECONDS, counted, parse_duration_ms, parse_time_ms};
 
-const READ_BYTES: usize = 256 << 10;
 /// Interval between signal checks while waiting for acknowledgments.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Time without progress of an upload before printing a notice.
@@ -57,7 +58,8 @@ pub struct PublishArguments {
     /// Values to publish, one record each. Without any, each line of the input is a record.
     #[arg(value_name = "MESSAGE")]
     messages: Vec<String>,
-    /// Input file. Defaults to standard input.
+    /// Input file, with one record on each line. Defaults to standard input. A byte order mark and CRLF
+    /// line ends are not part of the records.
     #[arg(short = 'l', long)]
     file: Option<PathBuf>,
     /// Publish this whole file, of up to 100 MiB, as one record. `-` reads standard input. A payload
@@ -65,16 +67,17 @@ pub struct PublishArguments {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "key_field", "key_delimiter"])]
     payload_file: Option<PathBuf>,
     /// Use this field of each line as the key, numbered from 1. The value is the whole line.
+    /// A line without the field separator is an error.
     #[arg(long, conflicts_with = "key", value_parser = clap::value_parser!(u32).range(1..))]
     key_field: Option<u32>,
-    /// Field separator. Defaults to a tab.
-    #[arg(long, default_value = "\t", requires = "key_field")]
+    /// Field separator. Defaults to a tab, which is written \t.
+    #[arg(long, default_value = "\t", requires = "key_field", value_parser = unescape)]
     field_separator: String,
     /// Use this key for all records.
     #[arg(short, long)]
     key: Option<String>,
     /// Split each line into key and value at the first occurrence of this delimiter. A line without
-    /// it has no key.
+    /// it is an error.
     #[arg(short = 'K', long, conflicts_with_all = ["key", "key_field"], value_parser = unescape)]
     key_delimiter: Option<String>,
     /// Publish an empty value as a tombstone, which deletes its key from a compacted topic.
@@ -103,6 +106,7 @@ pub struct PublishArguments {
     #[arg(long, value_name = "DURATION", value_parser = parse_delay_ms)]
     delay: Option<u64>,
     /// Deliver the records to share groups only from this time on, such as 2026-01-31T12:00:00Z.
+    /// A time without a zone is local.
     #[arg(long, value_name = "TIME", conflicts_with = "delay", value_parser = parse_delivery_time_ms)]
     deliver_at: Option<u64>,
     /// Compression codec: none, gzip, snappy, lz4 or zstd.
@@ -153,7 +157,9 @@ fn parse_delay_ms(text: &str) -> Result<u64, String> {
 
 fn parse_delivery_time_ms(text: &str) -> Result<u64, String> {
     let time_ms = parse_time_ms(text).and_then(|time_ms| u64::try_from(time_ms).ok());
-    let time_ms = time_ms.ok_or("expected a time such as 2026-01-31T12:00:00Z")?;
+    let time_ms = time_ms.ok_or(
+        "expected a time such as 2026-01-31T12:00:00Z, or a local time that occurs exactly once",
+    )?;
     check_delay(time_ms.saturating_sub_signed(wall_ms())).map(|_| time_ms)
 }
 
@@ -214,9 +220,13 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
             "--message-id requires exactly one message, or --payload-file",
         ));
     }
+    for (message, number) in messages.iter().zip(1..) {
+        let split = lines::split(arguments, message.as_bytes());
+        split.map_err(|cause| Failure::usage(format!("message {number} {cause}")))?;
+    }
     check_own_topic(arguments.topic())?;
     let stop = stop_on_signal()?;
-    let (mut source, total) = open(arguments).await?;
+    let (source, total) = open(arguments).await?;
     let mut client = arguments.bootstrap.connect().await?;
     client.topic(arguments.topic()).await?;
     let settings = ProducerSettings {
@@ -267,7 +277,7 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
             return publisher.publish_file(path, output).await;
         }
         if messages.is_empty() {
-            return publisher.read_lines(&mut source).await;
+            return publisher.read_lines(source).await;
         }
         for message in &messages {
             publisher.publish_line(message.as_bytes()).await?;
@@ -392,22 +402,16 @@ macro_rules! on_sink {
     };
 }
 
-type Source = Box<dyn AsyncBufRead + Unpin>;
+type Source = Box<dyn Read + Send>;
 
 async fn open(arguments: &PublishArguments) -> Result<(Source, Option<u64>), Failure> {
     let Some(path) = &arguments.file else {
-        return Ok((
-            Box::new(BufReader::with_capacity(READ_BYTES, stdin())),
-            None,
-        ));
+        return Ok((Box::new(io::stdin()), None));
     };
     let io_error = |error| Failure::io(path.display(), &error);
     let file = File::open(path).await.map_err(io_error)?;
     let bytes = file.metadata().await.map_err(io_error)?.len();
-    Ok((
-        Box::new(BufReader::with_capacity(READ_BYTES, file)),
-        Some(bytes),
-    ))
+    Ok((Box::new(file.into_std().await), Some(bytes)))
 }
 
 /// Opens the value of `--payload-file`. An upload reads its source twice, so a pipe is first copied to
@@ -490,27 +494,25 @@ impl Publisher<'_> {
         Ok(())
     }
 
-    async fn read_lines(&mut self, source: &mut Source) -> Result<(), Failure> {
+    async fn read_lines(&mut self, source: Source) -> Result<(), Failure> {
         // The start of a line whose end has not been read yet.
         let mut partial_line: Vec<u8> = Vec::new();
-        loop {
-            let chunk = source.fill_buf().await;
+        let mut chunks = read_chunks(self.bar.wrap_read(source));
+        while let Some(chunk) = chunks.recv().await {
             let chunk = chunk.map_err(|error| Failure::io("failed to read input", &error))?;
-            if chunk.is_empty() {
-                break;
-            }
-            let chunk_bytes = chunk.len();
-            let mut rest = chunk;
+            let mut rest = chunk.as_slice();
             while let Some(end) = find(rest, b"\n") {
                 let (line, after) = rest.split_at(end);
                 rest = after.get(1..).unwrap_or_default();
-                if partial_line.is_empty() {
-                    self.publish_line(line).await?;
+                let line = if partial_line.is_empty() {
+                    line
                 } else {
                     partial_line.extend_from_slice(line);
-                    self.publish_line(&partial_line).await?;
-                    partial_line.clear();
-                }
+                    &partial_line
+                };
+                self.publish_line(line.strip_suffix(b"\r").unwrap_or(line))
+                    .await?;
+                partial_line.clear();
             }
             if partial_line.len() + rest.len() > LINE_BYTES_MAX {
                 return Err(Failure::new(format!(
@@ -519,8 +521,6 @@ impl Publisher<'_> {
                 )));
             }
             partial_line.extend_from_slice(rest);
-            source.consume(chunk_bytes);
-            self.bar.inc(chunk_bytes as u64);
             self.collect_outcomes();
         }
         if !partial_line.is_empty() {
@@ -532,26 +532,8 @@ impl Publisher<'_> {
     async fn publish_line(&mut self, line: &[u8]) -> Result<(), Failure> {
         let arguments = self.arguments;
         let number = self.summary.records + 1;
-        let key = match (&arguments.key, arguments.key_field) {
-            (Some(key), _) => Some(key.as_bytes()),
-            (None, Some(field)) => {
-                let key = nth_field(line, arguments.field_separator.as_bytes(), field);
-                let key = key.ok_or_else(|| {
-                    Failure::new(format!(
-                        "line {number} has no field {field}; check --key-field and --field-separator"
-                    ))
-                })?;
-                Some(key)
-            }
-            (None, None) => None,
-        };
-        let (key, value) = match &arguments.key_delimiter {
-            Some(delimiter) => match find(line, delimiter.as_bytes()) {
-                Some(end) => (Some(&line[..end]), &line[end + delimiter.len()..]),
-                None => (None, line),
-            },
-            None => (key, line),
-        };
+        let (key, value) = lines::split(arguments, line)
+            .map_err(|cause| Failure::new(format!("line {number} {cause}")))?;
         let record = ProducerRecord {
             key,
             value: Some(value).filter(|value| !(arguments.tombstone && value.is_empty())),
@@ -637,45 +619,5 @@ impl Publisher<'_> {
                     None => format!("line {line}: {failure}"),
                 });
         }
-    }
-}
-
-/// Returns field `number` of `line`, counting from 1.
-fn nth_field<'a>(line: &'a [u8], separator: &[u8], number: u32) -> Option<&'a [u8]> {
-    let mut rest = line;
-    for _ in 1..number {
-        rest = rest.get(find(rest, separator)? + separator.len()..)?;
-    }
-    rest.get(..find(rest, separator).unwrap_or(rest.len()))
-}
-
-/// Returns the position of `needle`. This crate is not optimized, so the bytes are scanned by the
-/// standard library's `memchr` and not by an iterator.
-fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
-    let last = *needle.last()?;
-    let mut end = 0;
-    while end < bytes.len() {
-        end += std::io::BufRead::skip_until(&mut &bytes[end..], last).ok()?;
-        if bytes[..end].ends_with(needle) {
-            return Some(end - needle.len());
-        }
-    }
-    None
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn nth_field_is_one_based_and_none_if_missing() {
-        let line = b"a, b, ,d";
-        assert_eq!(nth_field(line, b", ", 1), Some(&b"a"[..]));
-        assert_eq!(nth_field(line, b", ", 2), Some(&b"b"[..]));
-        assert_eq!(nth_field(line, b", ", 3), Some(&b",d"[..]));
-        assert_eq!(nth_field(line, b", ", 4), None);
-        assert_eq!(nth_field(line, b"\t", 1), Some(&line[..]));
-        assert_eq!(nth_field(b"", b"\t", 1), Some(&b""[..]));
-        assert_eq!(nth_field(b"\tx", b"\t", 1), Some(&b""[..]));
     }
 }

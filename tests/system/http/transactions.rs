@@ -108,7 +108,7 @@ fn command_line_publishes_reads_and_aborts_transactions() {
         "corelog publish orders --transactional-id a -K : -Z k:v k:
          printf 'x y\\nz\\n' | corelog publish orders --transactional-id a --key-field 2 --field-separator ' '
          corelog publish totals keyless",
-        &["2 records committed", "line 2 has no field 2", "no record was committed", "requires a key"],
+        &["2 records committed", "line 2 does not contain the separator", "no record was committed", "requires a key"],
     );
     leave_open(&fixture.broker.kafka_address(), "a", 7..8);
     let consume = "corelog consume orders -o earliest -e -K : -Z --isolation read_committed";
