@@ -247,7 +247,7 @@ mod tests {
             ("earliest", json!("earliest")),
             ("latest", json!("latest")),
             ("17", json!({ "offset": 17 })),
-            ("1970-01-02", json!({ "time_ms": 86_400_000 })),
+            ("1970-01-02T00:00Z", json!({ "time_ms": 86_400_000 })),
         ] {
             let to = parse_start(text).unwrap();
             assert_eq!(json!(reset_target(to).unwrap()), target, "{text}");

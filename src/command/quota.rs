@@ -107,7 +107,7 @@ struct Limits {
     #[arg(long, value_name = "COUNT", value_parser = parse_whole_count)]
     producer_ids_per_s: Option<u64>,
     /// The burst allowance of every rate, as a time at that rate, such as 2s.
-    #[arg(long, value_name = "DURATION", value_parser = MILLISECONDS.range(0..=u64::MAX))]
+    #[arg(long, value_name = "DURATION", value_parser = |text: &str| MILLISECONDS.parse(text))]
     burst_ms: Option<u64>,
     /// Retained bytes, counting one replica of each partition, such as 100GiB.
     #[arg(long, value_name = "SIZE", value_parser = BYTES.range(0..=u64::MAX))]
@@ -169,11 +169,9 @@ impl<T: Args> UnsetArguments<T> {
 }
 
 fn parse_whole_count(text: &str) -> Result<u64, String> {
-    match parse_count(text) {
+    match parse_count(text)? {
         // A product such as 1.1 * 1000 is not exact.
-        Ok(count) if count >= 0.0 && (count - count.round()).abs() < 1e-6 => {
-            Ok(count.round() as u64)
-        }
+        count if count >= 0.0 && (count - count.round()).abs() < 1e-6 => Ok(count.round() as u64),
         _ => Err("expected a whole number, such as 500 or 20k".into()),
     }
 }

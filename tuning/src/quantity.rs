@@ -92,6 +92,7 @@ pub fn pluralize(count: u64, singular: &str, plural: &str) -> String {
 /// # Errors
 /// Returns a message with valid examples if `text` is malformed.
 pub fn parse_count(text: &str) -> Result<f64, String> {
+    check_separators(text, &['.'])?;
     parse(text, COUNT_UNITS, "a number such as 250k or 1M")
 }
 
@@ -107,10 +108,48 @@ pub fn parse_fraction(text: &str) -> Result<f64, String> {
     )
 }
 
-/// Parses a finite, non-negative number such as `1e6` or `1,000`.
+/// Parses a finite, non-negative number such as `1e6` or `1,000`. Commas must separate thousands.
 pub fn parse_number(text: &str) -> Option<f64> {
+    if let Some((first, rest)) = text.trim().split_once(',') {
+        let (groups, fraction) = rest.split_once('.').unwrap_or((rest, ""));
+        let is_grouped = groups
+            .split(',')
+            .all(|group| could_be_thousands(first, group));
+        if !is_grouped || fraction.contains(',') {
+            return None;
+        }
+    }
     let number: f64 = text.trim().replace([',', '_'], "").parse().ok()?;
     (number.is_finite() && number >= 0.0).then_some(number)
+}
+
+/// Whether these digits on both sides of a separator have the form of `86,400`.
+fn could_be_thousands(before: &str, after: &str) -> bool {
+    (1..=3).contains(&before.len()) && !before.starts_with('0') && after.len() == 3
+}
+
+/// Rejects a number such as `1.500`, which is one and a half in some countries and fifteen hundred in others.
+///
+/// # Errors
+/// Returns a message with both meanings if one of `separators` is used in this way.
+pub fn check_separators(text: &str, separators: &[char]) -> Result<(), String> {
+    let is_digit = |character: char| character.is_ascii_digit();
+    for number in text.split(|character| !is_digit(character) && !".,".contains(character)) {
+        if let Some((before, after)) = number.split_once(separators)
+            && could_be_thousands(before, after)
+            && before.chars().chain(after.chars()).all(is_digit)
+        {
+            let fraction = match after.trim_end_matches('0') {
+                "" => String::new(),
+                digits if digits == after => format!(".{digits}0"),
+                digits => format!(".{digits}"),
+            };
+            return Err(format!(
+                "{number} is ambiguous; write {before}{after} or {before}{fraction}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 fn parse(text: &str, units: &[(&str, f64)], expected: &str) -> Result<f64, String> {
@@ -149,6 +188,22 @@ mod tests {
         ] {
             assert_eq!(parsed, Ok(expected));
         }
+    }
+
+    #[test]
+    fn count_with_a_doubtful_separator_is_refused() {
+        for text in [
+            "1,5k",
+            "0,500",
+            "1,00,000",
+            "1.000,5",
+            "1,000.5,0",
+            "20.000",
+        ] {
+            assert!(parse_count(text).is_err(), "{text}");
+        }
+        assert_eq!(parse_count("1,000.250"), Ok(1000.25));
+        assert!(parse_fraction("0,5").is_err() && parse_fraction("99.999%").is_ok());
     }
 
     #[test]

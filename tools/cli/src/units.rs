@@ -5,13 +5,16 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use corelog_tuning::quantity::parse_number;
+use corelog_tuning::quantity::{check_separators, parse_number};
 use jiff::fmt::temporal::Pieces;
-use jiff::tz::Offset;
+use jiff::tz::TimeZone;
 use jiff::{SignedDuration, Span, SpanRelativeTo, Timestamp};
 use serde::de::DeserializeOwned;
 
 pub use corelog_net::text::counted;
+
+/// Either is a decimal separator for some users, and separates thousands for others.
+const SEPARATORS: &[char] = &['.', ','];
 
 /// The unit of an integer flag or setting, to which a value such as `7d` or `1GiB` is converted.
 #[derive(Clone, Copy, Debug)]
@@ -43,13 +46,20 @@ impl BaseUnit {
         })
     }
 
-    fn parse(self, text: &str) -> Result<u64, String> {
+    /// Parses the value of a setting or flag whose name has this unit, so that a plain number is clear.
+    pub fn parse(self, text: &str) -> Result<u64, String> {
         match (text.parse(), self) {
             (Ok(number), _) => Ok(number),
-            (_, Self::Bytes) => text
-                .parse()
-                .map(|ByteSize(bytes)| bytes)
-                .map_err(|_| "expected a size such as 1000, 64kB, 1GiB or 7.68TB".to_owned()),
+            (_, Self::Bytes) => {
+                check_separators(text, SEPARATORS)?;
+                // The parser would round a fraction of a byte down.
+                let has_prefix =
+                    text.contains(|unit: char| unit.is_alphabetic() && !"bB".contains(unit));
+                match text.parse() {
+                    Ok(ByteSize(bytes)) if has_prefix || !text.contains('.') => Ok(bytes),
+                    _ => Err("expected a size such as 1000, 64kB, 1GiB or 7.68TB".to_owned()),
+                }
+            }
             (_, Self::Time(unit)) => {
                 let nanos = parse_duration(text)?.as_nanos();
                 let unit_nanos = unit.as_nanos();
@@ -63,7 +73,7 @@ impl BaseUnit {
         }
     }
 
-    /// Rejects a duration without a unit, except 0: whoever types `7` for a retention seldom means milliseconds.
+    /// Rejects a duration without a unit, except 0: whoever types `7` for a timeout seldom means milliseconds.
     fn require_suffix(self, text: &str) -> Result<(), String> {
         match (self, text.parse::<u64>()) {
             (Self::Time(_), Ok(number @ 1..)) => Err(format!(
@@ -102,7 +112,7 @@ impl BaseUnit {
 }
 
 /// Converts the value of a size or duration setting to a plain number. Other settings, and values
-/// such as `auto` and `-1`, are returned unchanged. So is a plain number, which is what a configuration file holds.
+/// such as `auto` and `-1`, are returned unchanged.
 pub fn normalize_setting(name: &str, value: &str) -> Result<String, String> {
     match BaseUnit::of_setting(name) {
         Some(unit) if value.starts_with(char::is_numeric) => match unit.parse(value) {
@@ -113,19 +123,14 @@ pub fn normalize_setting(name: &str, value: &str) -> Result<String, String> {
     }
 }
 
-/// Parses a broker or topic setting given as `NAME=VALUE`. A duration needs a unit.
+/// Parses a broker or topic setting given as `NAME=VALUE`.
 pub fn parse_setting(text: &str) -> Result<(String, String), String> {
     match text
         .split_once('=')
         .map(|(name, value)| (name.trim(), value.trim()))
     {
         None | Some(("", _)) => Err("expected NAME=VALUE".to_owned()),
-        Some((name, value)) => {
-            if let Some(unit) = BaseUnit::of_setting(name) {
-                unit.require_suffix(value)?;
-            }
-            Ok((name.to_owned(), normalize_setting(name, value)?))
-        }
+        Some((name, value)) => Ok((name.to_owned(), normalize_setting(name, value)?)),
     }
 }
 
@@ -140,6 +145,7 @@ where
 
 /// Parses a duration such as `50ms`, `1h30m` or `7d`. A day is 24 hours.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    check_separators(text, SEPARATORS)?;
     text.parse::<Span>()
         .and_then(|span| span.to_duration(SpanRelativeTo::days_are_24_hours()))
         .and_then(Duration::try_from)
@@ -193,20 +199,35 @@ pub fn parse_seconds(text: &str) -> Result<f64, String> {
 
 /// Parses a size, or a number of bytes such as `1e9`.
 pub fn parse_bytes(text: &str) -> Result<f64, String> {
+    check_separators(text, &['.'])?;
     parse_number(text).map_or_else(|| Ok(BYTES.parse(text)? as f64), Ok)
 }
 
-/// Parses an RFC 3339 timestamp into Unix milliseconds. The seconds, the whole time of day and the
-/// UTC offset are optional and default to zero.
+/// Parses an RFC 3339 timestamp into Unix milliseconds. The seconds and the whole time of day default to zero.
+/// Without a UTC offset the time is local, and is rejected if a change of the clocks skips or repeats it.
 pub fn parse_time_ms(text: &str) -> Option<i64> {
     let pieces = Pieces::parse(text).ok()?;
-    // An hour without minutes is probably a mistake, and there is no time zone database.
+    // An hour without minutes is probably a mistake, and the name of a zone would be ignored.
     if pieces.time().is_some() && !text.contains(':') || pieces.time_zone_annotation().is_some() {
         return None;
     }
     let time = pieces.date().to_datetime(pieces.time().unwrap_or_default());
-    let offset = pieces.to_numeric_offset().unwrap_or(Offset::UTC);
-    Some(offset.to_timestamp(time).ok()?.as_millisecond())
+    let zone = pieces
+        .to_numeric_offset()
+        .map(TimeZone::fixed)
+        .or_else(local_zone)?;
+    Some(
+        zone.to_ambiguous_timestamp(time)
+            .unambiguous()
+            .ok()?
+            .as_millisecond(),
+    )
+}
+
+/// `None` if `TZ` names an unknown zone. A system without any zone, such as a container, uses UTC.
+fn local_zone() -> Option<TimeZone> {
+    let default = || std::env::var_os("TZ").is_none().then_some(TimeZone::UTC);
+    TimeZone::try_system().ok().or_else(default)
 }
 
 /// Formats Unix seconds in UTC, such as `2026-12-19T08:30:00Z`.
@@ -264,13 +285,32 @@ mod tests {
     }
 
     #[test]
-    fn duration_needs_a_unit() {
-        for text in ["retention.ms=7", "retention.ms= +7", "busy_poll_us=7"] {
+    fn ambiguous_separator_is_refused_with_both_meanings() {
+        for (text, expected) in [
+            ("retention.ms=86,400s", "write 86400 or 86.4"),
+            ("retention.ms=1h 1.125s", "write 1125 or 1.1250"),
+            ("retention.bytes=500.000", "write 500000 or 500"),
+            ("retention.bytes=1.024MB", "write 1024 or 1.0240"),
+            ("retention.bytes=1000.5", "7.68TB"),
+            ("retention.bytes=1,000,000", "7.68TB"),
+        ] {
             let error = parse_setting(text).unwrap_err();
-            assert!(error.contains("needs a unit, such as 7ms"), "{text}");
+            assert!(error.ends_with(expected), "{text}: {error}");
         }
-        for text in ["retention.ms=0", "retention.ms=-1", "retention.bytes=7"] {
-            assert!(parse_setting(text).is_ok(), "{text}");
+        for (text, ms) in [("0.250s", 250), ("1.1250s", 1_125), ("1,5s", 1_500)] {
+            assert_eq!(parse_duration_ms(text), Ok(ms), "{text}");
+        }
+    }
+
+    #[test]
+    fn duration_needs_a_unit_unless_its_name_has_one() {
+        for (name, value) in [
+            ("retention.ms", "7"),
+            ("busy_poll_us", "7"),
+            ("retention.ms", "-1"),
+        ] {
+            let parsed = parse_setting(&format!("{name}={value}"));
+            assert_eq!(parsed, Ok((name.into(), value.into())));
         }
         let flag = SECONDS.range::<u64>(0..=60);
         assert_eq!([flag("0"), flag("1min")], [Ok(0), Ok(60)]);
@@ -281,10 +321,9 @@ mod tests {
     #[test]
     fn parses_rfc_3339() {
         for (text, ms) in [
-            ("1970-01-01", 0),
             ("1970-01-01T00:00:00Z", 0),
             ("1970-01-01T01:00:00.5+01:00", 500),
-            ("2000-03-01", 951_868_800_000),
+            ("2000-03-01T00:00Z", 951_868_800_000),
             ("2026-12-01T17:29:03.123Z", 1_796_146_143_123),
             ("1969-12-31T23:59:59Z", -1_000),
         ] {
