@@ -1,5 +1,8 @@
 //! `consume --exec`: runs a shell command for one message.
 
+pub mod guard;
+mod process_tree;
+
 use std::ffi::OsStr;
 use std::io;
 use std::os::unix::ffi::OsStrExt;
@@ -7,11 +10,11 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use corelog_client::core::{Message, Nack};
-use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::process::{Child, ChildStderr, Command};
+use tokio::process::{ChildStderr, Command};
 use tokio::time::{sleep, timeout};
 
+use self::guard::Guarded;
 use crate::command::spool::Spool;
 use crate::output::Output;
 
@@ -28,17 +31,6 @@ const VARIABLE_BYTES_MAX: usize = 32 << 10;
 /// How long standard error is read after the exit. A background process may keep it open.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Kills an unfinished command and its children when dropped.
-struct ProcessGroup(Child);
-
-impl Drop for ProcessGroup {
-    fn drop(&mut self) {
-        if let Some(pid) = self.0.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-            let _ = kill_process_group(pid, Signal::KILL);
-        }
-    }
-}
-
 /// Runs `script` and converts its exit status to a settlement. Dropping the future kills the command.
 /// `spool` replaces the message's value.
 pub async fn run(
@@ -49,16 +41,15 @@ pub async fn run(
     output: &Output,
 ) -> io::Result<Result<(), Nack>> {
     let mut command = Command::new("/bin/sh");
-    // In its own process group, the command does not receive Ctrl-C and can finish.
     command
         .args(["-c", script])
-        .process_group(0)
         .stdin(spool.map_or_else(Stdio::piped, |spool| spool.file.into()))
         .stderr(Stdio::piped());
     set_variables(&mut command, group, message);
-    let mut child = ProcessGroup(command.spawn()?);
-    let stdin = child.0.stdin.take();
-    let stderr = child.0.stderr.take();
+    let mut guarded = Guarded::spawn(&mut command)?;
+    let child = &mut guarded.child;
+    let stdin = child.stdin.take();
+    let stderr = child.stderr.take();
     let mut tail = Vec::new();
     let write = async {
         if let Some(mut stdin) = stdin {
@@ -73,10 +64,11 @@ pub async fn run(
             std::pin::pin!(async { tokio::join!(write, forward_stderr(stderr, &mut tail)) });
         tokio::select! {
             _ = &mut pipes => {}
-            _ = child.0.wait() => { let _ = timeout(DRAIN_TIMEOUT, pipes).await; }
+            _ = child.wait() => { let _ = timeout(DRAIN_TIMEOUT, pipes).await; }
         }
     }
-    let status = child.0.wait().await?;
+    let status = child.wait().await?;
+    drop(guarded);
     if status.success() {
         return Ok(Ok(()));
     }
