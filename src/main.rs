@@ -18,6 +18,8 @@ use corelog_cli::{
 };
 use corelog_node::redact_urls;
 
+use crate::command::confirmation;
+use crate::command::consume::exec::guard;
 use crate::failure::Failure;
 use crate::output::{FormatFlags, Output};
 
@@ -123,13 +125,20 @@ fn definition() -> clap::Command {
 
 fn main() -> ExitCode {
     let arguments = invocation::arguments();
+    if arguments.first().is_some_and(|name| name == guard::PROGRAM) {
+        return guard::main();
+    }
     if forwarded::is_forwarded(&arguments) {
         let Err(failure) = bench_program::exec(&arguments);
         return Output::from_arguments(&arguments).failure(&failure);
     }
-    let command_line: CommandLine = invocation::parse(definition(), &arguments);
+    let (command_line, matches) = invocation::parse::<CommandLine>(definition(), &arguments);
     let output = Output::new(command_line.format);
-    match run(command_line.command, &output) {
+    let mut outcome = run(command_line.command, &output);
+    if confirmation::is_destructive(&matches) {
+        outcome = confirmation::name_cluster(outcome, output);
+    }
+    match outcome {
         Ok(()) => {
             stderr::drain();
             ExitCode::SUCCESS
@@ -214,6 +223,8 @@ mod tests {
             "corelog serve --config f.toml",
             "corelog serve --print-settings",
             "corelog topic create t --partitions 3 --config retention.ms=1s",
+            "corelog topic alter t -c retention.ms=7",
+            "corelog quota set t --burst-ms 100",
             "corelog topic list --bootstrap h:1",
             "corelog topic describe t --json",
             "corelog topic delete t u --yes",
@@ -283,7 +294,7 @@ mod tests {
             "corelog consume t -f %z",
             "corelog consume t --from 12:00:00",
             "corelog topic create t -c retention.ms=1GiB",
-            "corelog topic alter t -c retention.ms=7",
+            "corelog topic alter t -c retention.ms=86,400s",
             "corelog cluster latency --duration 7",
             "corelog consume t --from yesterday",
             "corelog topic create t --partitions 0",

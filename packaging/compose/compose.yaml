@@ -20,7 +20,9 @@ x-broker: &broker
   mem_limit: ${BROKER_MEMORY:-2g}
   secrets: [cluster-secret, operator-password, ca.pem, broker.pem, broker.key]
   healthcheck:
-    test: [CMD, /usr/bin/corelog, cluster, status, --http, "localhost:8080"]
+    # The client settings below apply only to the addresses among them.
+    test: [CMD, /usr/bin/corelog, cluster, status, --http, "localhost:8080", --ca-file, /run/secrets/ca.pem,
+           --auth-user, admin, --auth-password-file, /run/secrets/operator-password]
     interval: 5s
     timeout: 10s
     start_period: 2m

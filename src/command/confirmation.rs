@@ -1,11 +1,26 @@
-//! Says which messages a command would delete or skip, and asks first.
+//! Says which messages a command would delete or skip, and asks first. Names the cluster of a destructive command.
 
 use std::io::{self, IsTerminal, Write};
 
-use clap::Args;
+use clap::{ArgMatches, Args};
+use corelog_cli::connection::addressed_clusters;
 
 use crate::escape::escape;
 use crate::failure::Failure;
+use crate::output::Output;
+
+/// The subcommands that destroy something even if they have no [`Confirmation`].
+const DESTRUCTIVE: [&str; 9] = [
+    "abort",
+    "abort-restore",
+    "cancel",
+    "decommission",
+    "delete",
+    "failback",
+    "promote",
+    "switchover",
+    "unsafe-recover",
+];
 
 /// The flag of the commands that can delete or skip messages.
 #[derive(Args, Debug)]
@@ -27,6 +42,7 @@ impl Confirmation {
         let Some(loss) = describe_loss()? else {
             return Ok(());
         };
+        let loss = in_cluster(loss);
         if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
             return Err(Failure::new(format!("{loss}; pass --yes to confirm")));
         }
@@ -39,4 +55,39 @@ impl Confirmation {
             _ => Err(Failure::new("not confirmed, so nothing was changed")),
         }
     }
+}
+
+/// Prefixes `text` with the cluster, unless it names it already.
+fn in_cluster(text: String) -> String {
+    match addressed_clusters() {
+        Some(cluster) if !text.contains(&cluster) => format!("in {cluster}, {text}"),
+        _ => text,
+    }
+}
+
+/// Whether the command line selects a command that can destroy something.
+pub fn is_destructive(matches: &ArgMatches) -> bool {
+    matches.subcommand().is_some_and(|(name, matches)| {
+        DESTRUCTIVE.contains(&name)
+            || matches.ids().any(|id| id == "yes")
+            || is_destructive(matches)
+    })
+}
+
+/// Adds the cluster to the outcome of a destructive command.
+pub fn name_cluster(outcome: Result<(), Failure>, output: Output) -> Result<(), Failure> {
+    outcome.map_err(|failure| Failure {
+        message: in_cluster(failure.message),
+        ..failure
+    })?;
+    let Some(cluster) = addressed_clusters() else {
+        return Ok(());
+    };
+    let text = format!("in {cluster}");
+    if output.is_json() {
+        // Standard output has only the objects of the result.
+        output.note(&text);
+        return Ok(());
+    }
+    output.result(&(), |()| escape(&text).to_string())
 }

@@ -1,7 +1,7 @@
 //! `consume`: prints records, one per line.
 
 mod decoder;
-mod exec;
+pub mod exec;
 mod share;
 
 use std::collections::BTreeSet;
@@ -23,10 +23,10 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use tokio::time::timeout;
 
 use self::decoder::RecordDecoder;
-use super::http_client::HttpAddress;
+use super::http_client::ConnectionArguments;
 use super::record_format::{RecordFormat, RecordView, unescape};
 use super::spool::Spool;
-use super::{Bootstrap, check_own_topic, check_partition};
+use super::{check_own_topic, check_partition};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::signals::{runtime, stop_on_signal};
@@ -122,9 +122,7 @@ pub struct ConsumeArguments {
     #[command(flatten)]
     share: share::ShareArguments,
     #[command(flatten)]
-    bootstrap: Bootstrap,
-    #[command(flatten)]
-    http: HttpAddress,
+    connection: ConnectionArguments,
 }
 
 impl ConsumeArguments {
@@ -230,9 +228,13 @@ async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<(), Fa
         return share::consume(arguments, output).await;
     }
     let stop = stop_on_signal()?;
-    let mut client_settings = arguments.bootstrap.client_settings()?;
+    let mut client_settings = arguments.connection.bootstrap().client_settings()?;
     client_settings.rack.clone_from(&arguments.rack);
-    let mut client = arguments.bootstrap.connect_with(client_settings).await?;
+    let mut client = arguments
+        .connection
+        .bootstrap()
+        .connect_with(client_settings)
+        .await?;
     let metadata = client.topic(arguments.topic()).await?;
     let slot_partitions = metadata
         .slot_table
@@ -416,7 +418,7 @@ impl WithheldCheck {
         };
         if self.client.is_none() {
             // The consumer has connected with the same settings, so a failure is an outage, which it reports.
-            self.client = arguments.bootstrap.connect().await.ok();
+            self.client = arguments.connection.connect().await.ok();
         }
         let Some(client) = &mut self.client else {
             return Ok(true);

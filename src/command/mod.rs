@@ -5,7 +5,7 @@ pub mod attention;
 pub mod broker;
 pub mod canary;
 pub mod cluster;
-mod confirmation;
+pub mod confirmation;
 pub mod consume;
 pub mod debug;
 pub mod dlq;

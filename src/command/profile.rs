@@ -24,7 +24,7 @@ pub enum ProfileCommand {
         #[command(flatten)]
         connection: Box<ConnectionArguments>,
     },
-    /// Choose the profile of the commands that have neither --profile nor --bootstrap.
+    /// Choose the profile of the commands that have neither a profile nor addresses.
     Use {
         /// Profile name.
         #[arg(value_parser = parse_name)]
@@ -57,8 +57,7 @@ pub fn run(command: &ProfileCommand, output: &Output) -> Result<(), Failure> {
     match command {
         ProfileCommand::Create { name, connection } => {
             let profile = connection.profile()?;
-            let brokers = profile.bootstrap.clone().or(profile.http.clone());
-            let brokers = brokers.as_deref().unwrap_or("127.0.0.1");
+            let brokers = profile.describe();
             let file = profile.save_as(name)?.display().to_string();
             output.result(&json!({ "name": name, "file": file }), |_| {
                 format!("created profile {name} for {brokers}; switch to it with `corelog profile use {name}`")

@@ -175,7 +175,7 @@ def test():
         return kubelet.containers[BROKERS[0]].command("corelog")
 
     check_cluster(inside())
-    check_records([*inside(), "--bootstrap", "corelog.queue.svc.cluster.local"])
+    check_records([*inside(), "--profile", "/etc/corelog/admin.toml", "--bootstrap", "corelog.queue.svc.cluster.local"])
     outside = external_client(kubelet)
     check_records(outside)
 

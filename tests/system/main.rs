@@ -53,6 +53,7 @@ mod schemas;
 mod security;
 mod size_limits;
 mod tiering;
+mod user_input;
 mod zone_faults;
 mod zones;
 

@@ -69,7 +69,7 @@ impl<'a> RecordDecoder<'a> {
     }
 
     async fn load(&self, id: u32) -> Loaded {
-        let discover = || self.arguments.http.discover(&self.arguments.bootstrap);
+        let discover = || self.arguments.connection.admin_client();
         let admin = self
             .admin
             .get_or_try_init(discover)

@@ -101,7 +101,7 @@ pub async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<()
     let group = arguments.group.as_deref().unwrap_or_default();
     let settings = settings(arguments, group)?;
     let stop = stop_on_signal()?;
-    let mut client = arguments.bootstrap.connect().await?;
+    let mut client = arguments.connection.connect().await?;
     client.topic(arguments.topic()).await?;
 
     // Writes are asynchronous, so that leases are extended while the reader is slow.

@@ -2,8 +2,6 @@
 //!
 //! Invariant: a command names the target, so that neither the current profile nor the environment sends it to the source.
 
-use std::env;
-
 use corelog_cli::shell::quote;
 use corelog_client::wire::ApiKey;
 
@@ -11,14 +9,10 @@ use super::Cluster;
 use super::groups::Kind;
 use crate::failure::Failure;
 
-/// The variables that select a cluster in spite of a flag.
-const VARIABLES: [&str; 3] = ["CORELOG_BOOTSTRAP", "CORELOG_HTTP", "CORELOG_PROFILE"];
-
 /// The tools that administer a cluster.
 pub enum Commands {
-    /// `program` is what starts the command line, and `flag` selects the cluster.
+    /// `flag` selects the cluster.
     Corelog {
-        program: String,
         flag: String,
     },
     Kafka {
@@ -41,20 +35,13 @@ impl Commands {
         } else {
             format!("--profile {}", quote(name))
         };
-        let inherited = VARIABLES.into_iter();
-        let inherited = Vec::from_iter(inherited.filter(|name| env::var_os(name).is_some()));
-        let program = if inherited.is_empty() {
-            "corelog".to_owned()
-        } else {
-            format!("env -u {} corelog", inherited.join(" -u "))
-        };
-        Ok(Self::Corelog { program, flag })
+        Ok(Self::Corelog { flag })
     }
 
     /// Chooses between a subcommand of corelog and one of Kafka's scripts.
     fn choose(&self, subcommand: &str, script: &str) -> String {
         match self {
-            Self::Corelog { program, flag } => format!("{program} {subcommand} {flag}"),
+            Self::Corelog { flag } => format!("corelog {subcommand} {flag}"),
             Self::Kafka { brokers } => format!("{script} --bootstrap-server {brokers}"),
         }
     }

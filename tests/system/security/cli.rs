@@ -14,7 +14,7 @@ use corelog_harness::certificates::Authority;
 use corelog_harness::issuer::{AUDIENCE, ISSUER, IssuerKey};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
-use corelog_steps::security::OPERATOR;
+use corelog_steps::security::{OPERATOR, password};
 use serde_json::{Value, json};
 
 use super::Setup;
@@ -344,6 +344,11 @@ fn profile_serves_every_command_and_errors_name_the_remedy() {
             format!("corelog whoami --http {}", broker.http_address()),
         ]
     };
+    // The environment applies only to the addresses that it names.
+    shell.run(&format!(
+        "echo 'http = {:?}' >> admin.toml",
+        secured.broker(0).http_address()
+    ));
     for command in commands(secured.broker(0)) {
         for (environment, remedy) in [
             ("CORELOG_PASSWORD=wrong", "password"),
@@ -357,7 +362,65 @@ fn profile_serves_every_command_and_errors_name_the_remedy() {
     }
     let plaintext = Broker::start(Options::default()).unwrap();
     for command in commands(&plaintext) {
-        shell.fails(&command, "--tls=false");
+        shell.fails(&format!("{command} --profile admin.toml"), "--tls=false");
+        shell.run(&command);
+    }
+}
+
+#[test]
+fn certificates_and_secrets_may_be_saved_on_windows() {
+    let shell = Shell::new(None);
+    let save = |name: &str, text: &str| {
+        let path = shell.0.path().join(name);
+        fs::write(&path, format!("\u{feff}{}", text.replace('\n', "\r\n"))).unwrap();
+        path.display().to_string()
+    };
+    let copy = |name: &str, path: &Path| save(name, &fs::read_to_string(path).unwrap());
+    let mut secured = Setup::standalone()
+        .cores(1)
+        .tls()
+        .flag(
+            "--initial-operator-password-file",
+            save("password", &format!("{}\n", password(OPERATOR))),
+        )
+        .flag("--oauth-jwks", save("jwks.json", &IssuerKey(1).key_set()))
+        .flag("--oauth-issuer", ISSUER)
+        .flag("--oauth-audience", AUDIENCE)
+        .start();
+    let [server, client] = ["broker", "service"].map(|name| secured.authority.issue(name).unwrap());
+    let ca_file = secured.authority.ca_file();
+    let broker = &mut secured.cluster.brokers[0];
+    broker.kill9().unwrap();
+    broker.set_argument(
+        "--tls-certificate-file",
+        &copy("broker.pem", &server.certificate_file),
+    );
+    broker.set_argument("--tls-key-file", &copy("broker.key", &server.key_file));
+    broker.set_argument("--tls-client-ca-file", &copy("ca.pem", &ca_file));
+    broker.restart().unwrap();
+
+    let bootstrap = broker.kafka_address();
+    save(
+        "admin.toml",
+        &format!(
+            "bootstrap = '{bootstrap}'\nca_file = 'ca.pem'\nuser = '{OPERATOR}'\npassword_file = 'password'\n"
+        ),
+    );
+    save("service.password", "other word\n");
+    save(
+        "token",
+        &format!("{}\n", IssuerKey(1).token("service", 3_600)),
+    );
+    copy("service.pem", &client.certificate_file);
+    copy("service.key", &client.key_file);
+    shell.run("corelog user create service --password-stdin < service.password");
+    for command in [
+        "CORELOG_PASSWORD='other word' corelog whoami --auth-user service",
+        "corelog whoami --auth-user service --auth-password-file service.password",
+        "corelog whoami --auth-token-file token",
+        "corelog whoami --certificate-file service.pem --key-file service.key",
+    ] {
+        assert_eq!(shell.json(command)[0]["user"], "service", "{command}");
     }
 }
 

@@ -47,7 +47,8 @@ fn definition() -> clap::Command {
 }
 
 fn main() -> ExitCode {
-    let command_line: CommandLine = invocation::parse(definition(), &invocation::arguments());
+    let (command_line, _) =
+        invocation::parse::<CommandLine>(definition(), &invocation::arguments());
     let output = Output::new(command_line.format);
     match run(&command_line.command, &output) {
         Ok(()) => ExitCode::SUCCESS,

@@ -2,6 +2,7 @@
 
 use std::cell::OnceCell;
 use std::io::ErrorKind;
+use std::sync::{Mutex, PoisonError};
 
 use clap::Args;
 use corelog_client::tokio::Client;
@@ -9,19 +10,43 @@ use corelog_client::transport::{ClientError, ClientSettings};
 use corelog_net::endpoint::Endpoint;
 
 use crate::failure::Failure;
-use crate::profile::{Profile, tls_remedy};
+use crate::profile::{DEFAULT_BOOTSTRAP, Profile, tls_remedy};
+
+pub(crate) const KAFKA_PORT: u16 = 9092;
+pub(crate) const HTTP_PORT: u16 = 8080;
+
+/// The descriptions of the clusters that this process has addressed.
+static CLUSTERS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+
+pub(crate) fn record_cluster(profile: &Profile) {
+    let description = profile.describe();
+    let mut clusters = CLUSTERS.lock().unwrap_or_else(PoisonError::into_inner);
+    if !clusters.contains(&description) {
+        clusters.push(description);
+    }
+}
+
+/// Names the clusters that this process has addressed, as in `cluster staging (broker-1:9092)`.
+pub fn addressed_clusters() -> Option<String> {
+    let clusters = CLUSTERS.lock().unwrap_or_else(PoisonError::into_inner);
+    match clusters.as_slice() {
+        [] => None,
+        [cluster] => Some(format!("cluster {cluster}")),
+        several => Some(format!("clusters {}", several.join(" and "))),
+    }
+}
 
 /// The Kafka addresses used to discover the cluster, and the client profile.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Connection")]
 pub struct Bootstrap {
-    /// Bootstrap brokers, as a comma-separated list of HOST or HOST:PORT. Defaults to those of the
+    /// Bootstrap brokers, as a comma-separated list of HOST or HOST:PORT. Defaults to CORELOG_BOOTSTRAP, to those of the
     /// profile, or to 127.0.0.1. The default port is 9092.
     #[arg(short, visible_alias = "brokers", alias = "bootstrap-server")]
-    #[arg(long, env = "CORELOG_BOOTSTRAP")]
-    pub(crate) bootstrap: Option<String>,
+    #[arg(long)]
+    bootstrap: Option<String>,
     #[command(flatten)]
-    pub(crate) flags: Profile,
+    flags: Profile,
     #[arg(skip)]
     resolved: OnceCell<Box<Profile>>,
     /// Replaces the client's remedy for a broker that does not accept connections.
@@ -50,16 +75,29 @@ impl Bootstrap {
         }
     }
 
+    /// The settings on the command line.
+    pub(crate) fn given(&self) -> Profile {
+        Profile {
+            bootstrap: self.bootstrap.clone(),
+            ..self.flags.clone()
+        }
+    }
+
+    /// These flags, together with `--http`.
+    pub(crate) fn with_http(&self, http: Option<String>) -> Self {
+        let flags = Profile {
+            http,
+            ..self.flags.clone()
+        };
+        Self::from_flags(self.bootstrap.clone(), flags)
+    }
+
     /// The effective profile, which is loaded on first use.
     pub fn profile(&self) -> Result<&Profile, Failure> {
         if let Some(profile) = self.resolved.get() {
             return Ok(profile);
         }
-        let flags = Profile {
-            bootstrap: self.bootstrap.clone(),
-            ..self.flags.clone()
-        };
-        let profile = Box::new(flags.resolve()?);
+        let profile = Box::new(self.given().resolve()?);
         Ok(self.resolved.get_or_init(|| profile))
     }
 
@@ -77,6 +115,7 @@ impl Bootstrap {
     pub async fn connect_with(&self, settings: ClientSettings) -> Result<Client, Failure> {
         let profile = self.profile()?;
         let addresses = self.addresses()?;
+        record_cluster(profile);
         let connected = Client::connect(&addresses, settings).await;
         connected.map_err(|error| {
             let is_unreachable = match &error {
@@ -91,8 +130,13 @@ impl Bootstrap {
     /// The validated addresses, separated by commas.
     pub fn addresses(&self) -> Result<String, Failure> {
         let profile = self.profile()?;
-        let list = profile.bootstrap.as_deref().unwrap_or("127.0.0.1");
-        let addresses = parse_addresses("--bootstrap", list, 9092)?;
+        if let (None, Some(http)) = (&profile.bootstrap, &profile.http) {
+            return Err(Failure::usage(format!(
+                "this command needs the Kafka address of a broker, but only the HTTP address {http} is given; pass --bootstrap"
+            )));
+        }
+        let list = profile.bootstrap.as_deref().unwrap_or(DEFAULT_BOOTSTRAP);
+        let addresses = parse_addresses("--bootstrap", list, KAFKA_PORT)?;
         addresses
             .iter()
             .try_for_each(|address| profile.check_destination(address))?;
@@ -146,7 +190,7 @@ fn explain_connect_error(
         _ => return Failure::new(error.to_string()),
     };
     let remedy = remedy.unwrap_or(match (profile.uses_tls(), profile.has_login()) {
-        (false, false) => "if the broker requires TLS or authentication, pass --profile or set CORELOG_PROFILE",
+        (false, false) => "if the broker requires TLS or authentication, pass --profile; the environment applies only to the cluster that it names",
         (false, true) => "if the broker requires TLS, pass --tls or --ca-file",
         (true, false) if profile.certificate_file.is_some() => "check that the common name of the client certificate is a user, and that the broker sets tls_client_ca_file",
         (true, false) => "if the broker requires authentication, pass --profile or --auth-user; if the port does not use TLS, pass --tls=false",

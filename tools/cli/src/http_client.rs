@@ -1,7 +1,8 @@
 //! Finds the HTTP addresses of the brokers for the admin client, and adds command-line remedies to its errors.
 
+use std::cell::OnceCell;
 use std::ffi::OsStr;
-use std::{env, io};
+use std::io;
 
 use clap::Args;
 use corelog_api::problem::Problem;
@@ -30,106 +31,74 @@ const ACL_DENIALS: [&str; 3] = [
 const HTTP_ADDRESS_SETTING: &str = "corelog.http";
 /// The resource type of a broker in DescribeConfigs.
 const RESOURCE_BROKER: i8 = 4;
-/// The `--http` flag.
-#[derive(Args, Clone, Debug)]
-pub struct HttpAddress {
-    /// HTTP addresses of brokers, as a comma-separated list of HOST:PORT that is tried in order.
-    /// Discovered through the bootstrap brokers by default.
-    #[arg(long, env = "CORELOG_HTTP")]
-    http: Option<String>,
-}
 
-/// The connection flags of an administrative command, which uses the HTTP API.
+/// The connection flags of a command that uses the HTTP API.
 #[derive(Args, Clone, Debug)]
 pub struct ConnectionArguments {
     #[command(flatten)]
-    bootstrap: Bootstrap,
-    #[command(flatten)]
-    address: HttpAddress,
+    without_http: Bootstrap,
+    /// HTTP addresses of brokers, as a comma-separated list of HOST:PORT that is tried in order.
+    /// Defaults to CORELOG_HTTP, or to those that the bootstrap brokers advertise.
+    #[arg(long, help_heading = "Connection")]
+    http: Option<String>,
+    #[arg(skip)]
+    with_http: OnceCell<Box<Bootstrap>>,
 }
 
 impl ConnectionArguments {
-    /// Like [`HttpAddress::discover`], but blocking.
+    /// All flags, so that both protocols reach the same cluster.
+    pub fn bootstrap(&self) -> &Bootstrap {
+        let combine = || Box::new(self.without_http.with_http(self.http.clone()));
+        self.with_http.get_or_init(combine)
+    }
+
+    /// Returns a client for the configured addresses, or for those that it discovers over the Kafka protocol.
+    pub async fn admin_client(&self) -> Result<AdminClient, Failure> {
+        let profile = self.bootstrap().profile()?;
+        let addresses = match &profile.http {
+            Some(configured) => parse_addresses("--http", configured, connection::HTTP_PORT)?,
+            None => fetch_http_addresses(self.bootstrap()).await?,
+        };
+        connection::record_cluster(profile);
+        Ok(AdminClient::new(addresses, profile.admin_settings()?))
+    }
+
+    /// Like [`Self::admin_client`], but blocking.
     pub fn discover(&self) -> Result<AdminClient, Failure> {
-        runtime()?.block_on(self.address.discover(&self.bootstrap))
+        runtime()?.block_on(self.admin_client())
     }
 
     /// Connects over the Kafka protocol.
     pub async fn connect(&self) -> Result<Client, Failure> {
-        self.bootstrap.connect().await
+        self.bootstrap().connect().await
     }
 
     /// The effective profile.
     pub fn profile(&self) -> Result<Profile, Failure> {
-        self.address.profile(&self.bootstrap)
+        self.bootstrap().profile().cloned()
     }
 
     /// The quoted flags with which another command in the same shell gets the same connection.
     pub fn to_flags(&self) -> Vec<String> {
-        fn flag(name: &str, variable: &str, value: Option<impl AsRef<OsStr>>) -> Option<String> {
-            let value = value?;
-            (!is_inherited(variable, &value))
-                .then(|| format!("--{name}={}", quote(value.as_ref().display())))
+        fn flag(name: &str, value: Option<impl AsRef<OsStr>>) -> Option<String> {
+            Some(format!("--{name}={}", quote(value?.as_ref().display())))
         }
 
-        let Bootstrap {
-            bootstrap, flags, ..
-        } = self.bootstrap.clone();
-        let tls = flags.tls.map(|tls| tls.to_string());
+        let given = self.bootstrap().given();
         let flags = [
-            flag("profile", "CORELOG_PROFILE", flags.path),
-            flag("bootstrap", "CORELOG_BOOTSTRAP", bootstrap),
-            flag("http", "CORELOG_HTTP", self.address.http.as_ref()),
-            flag("tls", "CORELOG_CLIENT_TLS", tls),
-            flag("ca-file", "CORELOG_CA_FILE", flags.ca_file),
-            flag(
-                "certificate-file",
-                "CORELOG_CERTIFICATE_FILE",
-                flags.certificate_file,
-            ),
-            flag("key-file", "CORELOG_KEY_FILE", flags.key_file),
-            flag("auth-user", "CORELOG_USER", flags.user),
-            flag(
-                "auth-password-file",
-                "CORELOG_PASSWORD_FILE",
-                flags.password_file,
-            ),
-            flag("auth-mechanism", "CORELOG_MECHANISM", flags.mechanism),
-            flag("auth-token-file", "CORELOG_TOKEN_FILE", flags.token_file),
+            flag("profile", given.path),
+            flag("bootstrap", given.bootstrap),
+            flag("http", given.http),
+            flag("tls", given.tls.map(|tls| tls.to_string())),
+            flag("ca-file", given.ca_file),
+            flag("certificate-file", given.certificate_file),
+            flag("key-file", given.key_file),
+            flag("auth-user", given.user),
+            flag("auth-password-file", given.password_file),
+            flag("auth-mechanism", given.mechanism),
+            flag("auth-token-file", given.token_file),
         ];
         flags.into_iter().flatten().collect()
-    }
-}
-
-/// Whether the value of a flag comes from its environment variable.
-fn is_inherited(variable: &str, value: impl AsRef<OsStr>) -> bool {
-    env::var_os(variable).as_deref() == Some(value.as_ref())
-}
-
-impl HttpAddress {
-    fn profile(&self, bootstrap: &Bootstrap) -> Result<Profile, Failure> {
-        let mut profile = bootstrap.profile()?.clone();
-        // CORELOG_HTTP probably belongs to another cluster than `--bootstrap`, and a command must not change that one.
-        let names_cluster = bootstrap
-            .bootstrap
-            .as_ref()
-            .is_some_and(|list| !is_inherited("CORELOG_BOOTSTRAP", list));
-        if let Some(http) = &self.http
-            && !(names_cluster && is_inherited("CORELOG_HTTP", http))
-        {
-            profile.http = Some(http.clone());
-        }
-        Ok(profile)
-    }
-
-    /// Returns a client for the configured addresses, or for those that it discovers over the Kafka protocol.
-    pub async fn discover(&self, bootstrap: &Bootstrap) -> Result<AdminClient, Failure> {
-        let profile = self.profile(bootstrap)?;
-        let addresses = match &profile.http {
-            Some(configured) => parse_addresses("--http", configured, 8080)?,
-            None => fetch_http_addresses(bootstrap).await?,
-        };
-        Ok(AdminClient::new(addresses, profile.admin_settings()?))
     }
 }
 
@@ -223,7 +192,7 @@ impl From<AdminError> for Failure {
             AdminError::Rejected(problem) => return Self::new(explain_problem(&problem)),
             AdminError::LoginRequired(problem) => (
                 problem,
-                "pass credentials with --profile or CORELOG_PROFILE".into(),
+                "pass credentials with --profile; those in the environment apply only to the cluster that it names".into(),
             ),
             AdminError::PasswordRejected { user, problem } => {
                 (problem, format!("check the password of user {user}"))

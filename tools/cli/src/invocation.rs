@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use clap::{Command, FromArgMatches};
+use clap::{ArgMatches, Command, FromArgMatches};
 
 use crate::suggestions::add_equivalent;
 
@@ -12,10 +12,10 @@ pub fn arguments() -> Vec<OsString> {
 }
 
 /// Parses `arguments`. For `--help`, `--version` and invalid arguments, prints the text and exits.
-pub fn parse<T: FromArgMatches>(definition: Command, arguments: &[OsString]) -> T {
+pub fn parse<T: FromArgMatches>(definition: Command, arguments: &[OsString]) -> (T, ArgMatches) {
     definition
         .try_get_matches_from(arguments)
-        .and_then(|mut matches| T::from_arg_matches_mut(&mut matches))
+        .and_then(|matches| Ok((T::from_arg_matches(&matches)?, matches)))
         .unwrap_or_else(|error| add_equivalent(error).exit())
 }
 

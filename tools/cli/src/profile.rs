@@ -1,16 +1,11 @@
 //! Client profiles: the addresses, TLS settings and credentials of the client commands.
 //!
-//! Precedence, highest first: flag, environment variable, profile file. That file is the one that `--profile` or
-//! `CORELOG_PROFILE` selects, or else the current one of the [named profiles](crate::named_profiles).
-//!
-//! Invariants:
-//! 1. No flag takes a secret, and no error message contains one.
-//! 2. The password in a profile file is never combined with another user name.
-//! 3. The current profile is never combined with other bootstrap brokers, which may belong to another cluster.
+//! Invariant: no flag takes a secret, and no error message contains one.
+
+mod sources;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{env, fs};
 
 use clap::Args;
 use corelog_client::admin::{AdminSettings, Login, load_tls};
@@ -22,13 +17,16 @@ use crate::failure::Failure;
 use crate::named_profiles;
 use crate::secret::{PrivateFile, Secret};
 
+/// The brokers of a profile that has no addresses.
+pub(crate) const DEFAULT_BOOTSTRAP: &str = "127.0.0.1:9092";
+
 /// The keys of a profile file, and the flags that override them.
 #[derive(Args, Clone, Debug, Default, Serialize, Deserialize)]
 #[command(next_help_heading = "Connection")]
 #[serde(deny_unknown_fields)]
 pub struct Profile {
-    /// A named profile, or a TOML file with addresses, TLS settings and credentials. Defaults to CORELOG_PROFILE, or without
-    /// --bootstrap to the one chosen with `corelog profile use`.
+    /// A named profile, or a TOML file with addresses, TLS settings and credentials. Defaults to CORELOG_PROFILE, or to
+    /// the one chosen with `corelog profile use`. Those do not apply to the --bootstrap or --http of another cluster.
     #[arg(id = "profile", long = "profile", value_name = "NAME|FILE")]
     #[serde(skip)]
     pub path: Option<PathBuf>,
@@ -38,71 +36,39 @@ pub struct Profile {
     /// HTTP addresses of brokers, separated by commas.
     #[arg(skip)]
     pub http: Option<String>,
-    /// Connect with TLS. A CA file or a client certificate implies it.
-    #[arg(long, env = "CORELOG_CLIENT_TLS", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    /// Connect with TLS. A CA file or a client certificate implies it. Defaults to CORELOG_CLIENT_TLS.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub tls: Option<bool>,
-    /// PEM file of the CAs to trust. Defaults to those of the system.
-    #[arg(long, env = "CORELOG_CA_FILE", value_name = "FILE")]
+    /// PEM file of the CAs to trust. Defaults to CORELOG_CA_FILE, or to those of the system.
+    #[arg(long, value_name = "FILE")]
     pub ca_file: Option<PathBuf>,
-    /// PEM file of the client certificate.
-    #[arg(long, env = "CORELOG_CERTIFICATE_FILE", value_name = "FILE")]
+    /// PEM file of the client certificate. Defaults to CORELOG_CERTIFICATE_FILE.
+    #[arg(long, value_name = "FILE")]
     pub certificate_file: Option<PathBuf>,
-    /// PEM file of the client certificate's key.
-    #[arg(long, env = "CORELOG_KEY_FILE", value_name = "FILE")]
+    /// PEM file of the client certificate's key. Defaults to CORELOG_KEY_FILE.
+    #[arg(long, value_name = "FILE")]
     pub key_file: Option<PathBuf>,
-    /// Log in as this user, with the password in CORELOG_PASSWORD or --auth-password-file.
-    #[arg(
-        id = "auth_user",
-        long = "auth-user",
-        env = "CORELOG_USER",
-        value_name = "USER"
-    )]
+    /// Log in as this user, with the password in CORELOG_PASSWORD or --auth-password-file. Defaults to CORELOG_USER.
+    #[arg(id = "auth_user", long = "auth-user", value_name = "USER")]
     pub user: Option<String>,
     /// The password of the user.
     #[arg(skip)]
     pub password: Option<Secret>,
-    /// Log in with the password in this file.
-    #[arg(
-        long = "auth-password-file",
-        env = "CORELOG_PASSWORD_FILE",
-        value_name = "FILE"
-    )]
+    /// Log in with the password in this file. Defaults to CORELOG_PASSWORD_FILE.
+    #[arg(long = "auth-password-file", value_name = "FILE")]
     pub password_file: Option<PathBuf>,
-    /// SASL mechanism for a password: SCRAM-SHA-256 (the default), SCRAM-SHA-512 or PLAIN.
-    #[arg(long = "auth-mechanism", env = "CORELOG_MECHANISM")]
+    /// SASL mechanism for a password: SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN. Defaults to CORELOG_MECHANISM, or to the first.
+    #[arg(long = "auth-mechanism")]
     pub mechanism: Option<String>,
     /// An OAuth token.
     #[arg(skip)]
     pub token: Option<Secret>,
-    /// Log in with the OAuth token in this file. CORELOG_TOKEN takes the token itself.
-    #[arg(
-        long = "auth-token-file",
-        env = "CORELOG_TOKEN_FILE",
-        value_name = "FILE"
-    )]
+    /// Log in with the OAuth token in this file. Defaults to CORELOG_TOKEN_FILE. CORELOG_TOKEN takes the token itself.
+    #[arg(long = "auth-token-file", value_name = "FILE")]
     pub token_file: Option<PathBuf>,
 }
 
 impl Profile {
-    /// Completes the flags in `self` from the environment and the profile file.
-    pub fn resolve(mut self) -> Result<Self, Failure> {
-        let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
-        self.password = variable("CORELOG_PASSWORD").map(Secret);
-        self.token = variable("CORELOG_TOKEN").map(Secret);
-        let mut path = self
-            .path
-            .take()
-            .or(variable("CORELOG_PROFILE").map(PathBuf::from));
-        // An empty CORELOG_PROFILE selects no profile.
-        if path.is_none() && self.bootstrap.is_none() && env::var_os("CORELOG_PROFILE").is_none() {
-            path = named_profiles::current()?.map(PathBuf::from);
-        }
-        if let Some(path) = path {
-            self = self.overriding(Self::read(&path)?);
-        }
-        self.load_secrets()
-    }
-
     /// Reads the password file, and checks that the credentials are complete.
     pub fn load_secrets(mut self) -> Result<Self, Failure> {
         // The file may be a pipe, which can be read only once.
@@ -122,9 +88,10 @@ impl Profile {
 
     /// Like [`Self::read`]. If the file is unreadable, `explain` adds where its name came from.
     pub fn read_with(path: &Path, explain: impl FnOnce(&str) -> String) -> Result<Self, Failure> {
-        let path = &named_profiles::locate(path);
+        let selection = path;
+        let path = &named_profiles::locate(selection);
         let name = path.display();
-        let text = fs::read_to_string(path).map_err(|error| {
+        let text = corelog_text::read_file(path).map_err(|error| {
             Failure::usage(explain(&format!("failed to read profile {name}: {error}")))
         })?;
         let mut profile: Self = toml::from_str(&text).map_err(|error| {
@@ -139,6 +106,7 @@ impl Profile {
         for file in profile.files() {
             *file = path.with_file_name(&file);
         }
+        profile.path = Some(selection.to_owned());
         Ok(profile)
     }
 
@@ -154,35 +122,13 @@ impl Profile {
         files.into_iter().flatten()
     }
 
-    fn overriding(mut self, file: Self) -> Self {
-        let implies_tls = self.uses_tls();
-        let is_other_identity = match &self.user {
-            Some(_) => self.user != file.user,
-            None => self.has_token() || self.certificate_file.is_some(),
-        };
-        if !is_other_identity {
-            self.user = file.user;
-            if self.password.is_none() && self.password_file.is_none() {
-                self.password = file.password;
-                self.password_file = file.password_file;
-            }
-            self.token = self.token.or(file.token);
-            self.token_file = self.token_file.or(file.token_file);
-        }
-        Self {
-            // Other bootstrap brokers may belong to another cluster.
-            http: if self.bootstrap.is_none() {
-                file.http
-            } else {
-                None
-            },
-            bootstrap: self.bootstrap.or(file.bootstrap),
-            tls: self.tls.or(implies_tls.then_some(true)).or(file.tls),
-            ca_file: self.ca_file.or(file.ca_file),
-            certificate_file: self.certificate_file.or(file.certificate_file),
-            key_file: self.key_file.or(file.key_file),
-            mechanism: self.mechanism.or(file.mechanism),
-            ..self
+    /// The addresses of the cluster, after the name of the profile if they come from one.
+    pub fn describe(&self) -> String {
+        let addresses = self.http.as_deref().or(self.bootstrap.as_deref());
+        let addresses = addresses.unwrap_or(DEFAULT_BOOTSTRAP);
+        match &self.path {
+            Some(path) => format!("{} ({addresses})", path.display()),
+            None => addresses.to_owned(),
         }
     }
 
@@ -192,7 +138,7 @@ impl Profile {
                 "both user {user} and a token are configured; use only one"
             )),
             (Some(user), None) => Err(format!(
-                "no password for user {user}; set CORELOG_PASSWORD or pass --auth-password-file"
+                "no password for user {user}; pass --auth-password-file, or set CORELOG_PASSWORD in an environment that names no other cluster or user"
             )),
             (None, Some(_)) => {
                 Err("a password is configured without a user; pass --auth-user".into())
@@ -388,18 +334,5 @@ mod tests {
                 .check_destination("localhost:80@site.example:80")
                 .is_err()
         );
-    }
-
-    #[test]
-    fn certificate_flag_overrides_a_plaintext_profile() {
-        let flags = Profile {
-            certificate_file: Some("alice.pem".into()),
-            ..Profile::default()
-        };
-        let file = Profile {
-            tls: Some(false),
-            ..Profile::default()
-        };
-        assert!(flags.overriding(file).uses_tls());
     }
 }

@@ -52,12 +52,15 @@ spec:
             - --profile=/etc/corelog/admin.toml
             - --state-dir=/var/lib/corelog/canary
             - --metrics-listen=0.0.0.0:9464
+            {{- if and .Values.security.enabled .Values.canary.credentialsSecret }}
+            - --auth-user=$(CORELOG_USER)
+            - --auth-password-file=/etc/corelog/password
+            {{- end }}
             {{- with .Values.canary.arguments }}{{ toYaml . | nindent 12 }}{{ end }}
           {{- if and .Values.security.enabled .Values.canary.credentialsSecret }}
           env:
             - name: CORELOG_USER
               valueFrom: {secretKeyRef: {name: {{ .Values.canary.credentialsSecret }}, key: username}}
-            - {name: CORELOG_PASSWORD_FILE, value: /etc/corelog/password}
           {{- end }}
           ports:
             - {name: metrics, containerPort: 9464}

@@ -32,8 +32,8 @@ pub struct RunFlags {
     #[arg(long, value_name = "FILE")]
     save: Option<PathBuf>,
     /// Use running brokers, given as a comma-separated list of HOST:PORT, instead of a local
-    /// cluster. --profile also selects running brokers, whereas CORELOG_PROFILE only supplies their
-    /// credentials.
+    /// cluster. --profile also selects running brokers, whereas CORELOG_PROFILE only supplies the
+    /// credentials of its own brokers.
     #[arg(short, visible_alias = "brokers", long, value_name = "BROKERS")]
     bootstrap: Option<String>,
     /// Comma-separated process IDs of running brokers on this host, for reporting their CPU and

@@ -5,10 +5,8 @@ use std::thread::available_parallelism;
 
 use clap::Args;
 use corelog_api::operations;
-use corelog_cli::connection::Bootstrap;
 use corelog_cli::failure::Failure;
-use corelog_cli::http_client::HttpAddress;
-use corelog_cli::signals::runtime;
+use corelog_cli::http_client::ConnectionArguments;
 use corelog_cli::units::SECONDS;
 use corelog_cluster::TemporaryClusterOptions;
 use corelog_load::calibration::{ExistingCluster, Setup, Target};
@@ -41,9 +39,7 @@ pub struct SetupArguments {
     #[command(flatten)]
     generators: GeneratorArguments,
     #[command(flatten)]
-    bootstrap: Bootstrap,
-    #[command(flatten)]
-    address: HttpAddress,
+    connection: ConnectionArguments,
 }
 
 impl SetupArguments {
@@ -69,13 +65,13 @@ impl SetupArguments {
     }
 
     fn inspect(&self) -> Result<ExistingCluster, Failure> {
-        let admin = runtime()?.block_on(self.address.discover(&self.bootstrap))?;
+        let admin = self.connection.discover()?;
         let pool = admin
             .call(&operations::describe_tenant(OPERATOR_TENANT))?
             .tenant
             .pool;
-        let addresses = self.bootstrap.addresses()?;
-        let client = self.bootstrap.client_settings()?;
+        let addresses = self.connection.bootstrap().addresses()?;
+        let client = self.connection.bootstrap().client_settings()?;
         Ok(ExistingCluster::inspect(
             addresses,
             client,
