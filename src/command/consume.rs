@@ -73,7 +73,8 @@ pub struct ConsumeArguments {
     rack: Option<String>,
     /// Start position: earliest, latest (the default), an offset, -N for the last N records of each
     /// partition, an age such as 1h, or a time such as 2026-01-31T12:00:00Z. With --group, applies
-    /// only to partitions without a committed offset.
+    /// only to partitions without a committed offset. With --share, applies only to a new group, which
+    /// starts at the earliest message by default.
     #[arg(short = 'o', long, visible_alias = "offset", allow_hyphen_values = true, value_parser = parse_position)]
     from: Option<Position>,
     /// Exit after this many records.
@@ -82,14 +83,14 @@ pub struct ConsumeArguments {
     /// Exit after reaching the end of all partitions. With --share, exit when no message is available.
     #[arg(short, long)]
     exit_at_end: bool,
-    /// With read_committed, skip aborted transactions and stop at the oldest open one.
+    /// With read_uncommitted, also print the records of open and aborted transactions.
     #[arg(
         long,
         alias = "isolation-level",
         value_name = "LEVEL",
         conflicts_with = "share"
     )]
-    #[arg(default_value = "read_uncommitted", value_parser = isolation_parser())]
+    #[arg(default_value = "read_committed", value_parser = isolation_parser())]
     isolation: Isolation,
     /// Print NULL for a null key or value, such as that of a tombstone, instead of nothing.
     #[arg(short = 'Z', long)]

@@ -5,7 +5,7 @@ mod describe;
 mod subscriptions;
 
 use clap::{Args, Subcommand};
-use corelog_api::groups::{Group, ResetRequest, ResetResponse, ResetTarget};
+use corelog_api::groups::{ResetRequest, ResetTarget};
 use corelog_api::operations;
 use corelog_client::core::StartAt;
 use serde_json::json;
@@ -20,7 +20,6 @@ use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Table, cell, optional_cell};
-use crate::units::counted;
 
 /// Subcommands of `group`.
 #[derive(Debug, Subcommand)]
@@ -30,10 +29,10 @@ pub enum GroupCommand {
     List(TenantConnection),
     /// Show the members, offsets, lag and catch-up time of a group.
     Describe(describe::DescribeArguments),
-    /// Reset the offsets of a group that has no members. A share group loses its pending retries.
+    /// Reset the offsets of a group that has no members. Asks first if that would discard or revive work.
     #[command(visible_alias = "seek")]
     Reset(ResetArguments),
-    /// Delete a group that has no members, including its offsets and pending retries.
+    /// Delete a group that has no members or running workers. Asks first if that would discard work.
     #[command(visible_alias = "rm")]
     Delete(DeleteArguments),
     /// Stop leasing messages to the workers of a share group.
@@ -154,13 +153,13 @@ fn reset(arguments: &ResetArguments, output: &Output) -> Result<(), Failure> {
         };
         arguments.confirmation.ask(|| {
             let preview = brokers.call(&operations::reset_offsets(group, &dry_run))?;
-            Ok(describe_skip(group, &preview))
+            Ok(preview.consequences)
         })?;
     }
     let reset = brokers.call(&operations::reset_offsets(group, &request))?;
     if !output.is_json() {
-        if let Some(skip) = describe_skip(group, &reset) {
-            output.note(&skip);
+        if let Some(consequences) = &reset.consequences {
+            output.note(consequences);
         }
         for warning in &reset.warnings {
             output.note(&format!("warning: {warning}"));
@@ -184,16 +183,6 @@ fn reset(arguments: &ResetArguments, output: &Output) -> Result<(), Failure> {
     })
 }
 
-/// `None` unless `reset` is a dry run that skips messages.
-fn describe_skip(group: &str, reset: &ResetResponse<'_>) -> Option<String> {
-    let skipped = reset.skipped_messages.filter(|count| *count > 0)?;
-    Some(format!(
-        "this skips up to {} of topic {} that group {group} has not processed",
-        counted(skipped, "message"),
-        reset.topic
-    ))
-}
-
 /// Converts a position to the `to` field of the HTTP request.
 fn reset_target(to: StartAt) -> Result<ResetTarget, Failure> {
     let non_negative = |number: i64| {
@@ -208,26 +197,12 @@ fn reset_target(to: StartAt) -> Result<ResetTarget, Failure> {
     })
 }
 
-/// `None` if the group has no work left, or has members, with which the broker refuses to delete it.
-fn describe_backlog(group: &Group<'_>) -> Option<String> {
-    let backlog = match group.lag_records {
-        _ if !group.members.is_empty() => return None,
-        Some(0) => return None,
-        Some(lag) => format!("up to {}", counted(lag, "message")),
-        None => String::from("an unknown number of messages"),
-    };
-    Some(format!(
-        "this deletes the position and any pending retries of group {}, which has not processed {backlog}",
-        group.group
-    ))
-}
-
 fn delete(arguments: &DeleteArguments, output: &Output) -> Result<(), Failure> {
     let brokers = arguments.target.connection.discover()?;
     let group = &arguments.target.group;
     arguments.confirmation.ask(|| {
-        let described = brokers.call(&operations::describe_group(group))?;
-        Ok(describe_backlog(&described))
+        let preview = brokers.call(&operations::preview_group_deletion(group))?;
+        Ok(preview.warning)
     })?;
     brokers.call(&operations::delete_group(group))?;
     output.result(&json!({ "group": group, "status": "deleted" }), |_| {

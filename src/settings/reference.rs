@@ -67,7 +67,7 @@ mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
 
     use corelog_engine::controller::TopicDefaults;
-    use corelog_engine::metadata::{GroupConfig, Image, Partitioner};
+    use corelog_engine::metadata::{FeatureRange, GroupConfig, Image, Partitioner};
     use corelog_harness::reference::{assert_generated, code, table};
     use corelog_node::{ClusterSetting, Settings};
 
@@ -116,7 +116,10 @@ mod tests {
         let defaults = TopicDefaults::default().with_config(&Image::new());
         for (kind, settings) in [
             ("topic", defaults.topic.describe(Partitioner::Murmur2)),
-            ("group", GroupConfig::default().describe()),
+            (
+                "group",
+                GroupConfig::default().describe(FeatureRange::SUPPORTED.max),
+            ),
         ] {
             let (ignored, effective): (Vec<_>, Vec<_>) = settings
                 .into_iter()

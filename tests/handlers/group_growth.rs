@@ -64,6 +64,7 @@ fn reader_without_a_position_passes_a_source_that_has_only_aborted_records() {
     grow(&fixture, 2);
     fixture.publish("t", &[(&key, "1")]);
     let mut fetch = json!({ "topic": "t", "from": "earliest", "max_wait_ms": 200 });
+    fetch["isolation"] = json!("read_uncommitted");
     assert_eq!(payloads(&fixture.fetch("g", fetch.clone())), ["aborted"]);
     fetch["isolation"] = json!("read_committed");
     wait::until("the reader gets the added partition", || {

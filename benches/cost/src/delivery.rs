@@ -338,6 +338,7 @@ impl Run {
             wait_until: self.cluster.now().monotonic.plus_ms(5_000),
             worker: None,
             is_watch: false,
+            is_memberless: false,
         }))
     }
 

@@ -23,7 +23,6 @@ use super::{
     GroupConfig, GroupConfigChange, GroupSetting, Image, STRING_BYTES_MAX, Setting, Topic,
     TopicSettings,
 };
-use crate::Isolation;
 use crate::image::SubscriptionIndex;
 use crate::share::{RetryPolicy, Subscription, SubscriptionKind};
 use crate::tenant::Quota;
@@ -33,7 +32,7 @@ pub use crate::share::TOPIC_SUBSCRIPTIONS_MAX;
 /// Maximum subscriptions of one tenant.
 pub const TENANT_SUBSCRIPTIONS_MAX: usize = 4_000;
 
-/// Maximum groups with settings in one tenant.
+/// Maximum groups with settings in one tenant. An upgrade can add its existing share groups beyond that.
 pub const TENANT_GROUP_CONFIGS_MAX: usize = 4_000;
 
 /// A tenant may have this many retry logs for each partition of its quota.
@@ -148,7 +147,6 @@ impl Image {
             &[GroupSetting::DeadLettersPerMinuteMax],
             Setting::DeadLettersPerMinuteMax,
         );
-        let reads_committed = config.value(GroupSetting::IsolationLevel) == Some("read_committed");
         Some(RetryPolicy {
             contract: source.settings.contract(),
             pauses_after_last_attempt: source.settings.pauses_after_last_attempt(),
@@ -170,11 +168,7 @@ impl Image {
                 None => self.default_dead_letter_topic(source, &subscription.group),
             },
             creates_dead_letter_topic: config.dead_letter_topic().is_none(),
-            isolation: if reads_committed {
-                Isolation::ReadCommitted
-            } else {
-                Isolation::ReadUncommitted
-            },
+            isolation: config.isolation(self.feature_level),
         })
     }
 

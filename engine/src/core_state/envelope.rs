@@ -56,6 +56,7 @@ impl Call for ShareCall {
             Self::Fetch(fetch) => Request::Fetch(fetch),
             Self::Publish(publish) => Request::Publish(publish),
             Self::DescribePartition => Request::DescribePartition(target),
+            Self::FindVoids(end) => Request::Query(target, Query::FindVoids(end)),
             Self::Share(action) => Request::Share(target, action),
         }
     }
@@ -65,6 +66,7 @@ impl Call for ShareCall {
             Response::Fetched(partitions) => share::CallResponse::Fetched(partitions),
             Response::Published(_) => share::CallResponse::Published,
             Response::Partition(description) => share::CallResponse::Partition(description),
+            Response::Query(QueryResponse::FindVoids(voids)) => share::CallResponse::Voids(voids),
             Response::Share(response) => share::CallResponse::Share(response),
             _ => return None,
         })

@@ -343,8 +343,7 @@ impl Replica {
 
     /// Returns the replica's epoch, offsets and size.
     pub fn describe(&self) -> PartitionDescription {
-        let transactions = self.producers().transactions();
-        let markers = transactions.deleted_markers(self.store.log_start());
+        let voids = self.producers().transactions().voids();
         PartitionDescription {
             leader_epoch: self.store.epoch,
             log_start_offset: self.store.log_start(),
@@ -354,7 +353,7 @@ impl Replica {
             remote: self.store.describe_remote(),
             compaction: self.describe_compaction(),
             last_stable_offset: self.store.unstable_from(),
-            deleted_markers: markers.end.get() - markers.start.get(),
+            deleted_voids: voids.run_before(self.store.log_start()),
             held: self.store.describe_held(),
         }
     }

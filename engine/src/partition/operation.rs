@@ -401,9 +401,9 @@ pub struct PartitionDescription {
     /// The progress of compaction, if the partition is or was compacted.
     #[n(7)]
     pub compaction: Option<crate::partition::compaction::CompactionDescription>,
-    /// The number of offsets directly below the log start that are known to have had transaction markers.
+    /// The number of offsets directly below the log start that are known to have had no message.
     #[n(8)]
-    pub deleted_markers: u64,
+    pub deleted_voids: u64,
     /// The expired segments for which retention waits. Only the leader knows them.
     #[n(9)]
     pub held: Option<crate::partition::hold::HeldData>,

@@ -11,7 +11,7 @@ use super::readers::RecentStarts;
 use crate::ids::Offset;
 use crate::load::HotKey;
 use crate::metadata::placement::RecentConflict;
-use crate::producer::{ActiveProducer, OpenTransaction, RecentMessage};
+use crate::producer::{ActiveProducer, OpenTransaction, RecentMessage, Voids};
 use crate::request_table::{RetrySafety, Rules, requests};
 use crate::tenant::TopicAccess;
 use crate::time::Monotonic;
@@ -85,6 +85,13 @@ requests! {
         access: TopicAccess::Write,
         retry: RetrySafety::ReadOnly,
     }
+
+    /// The offsets without a message below an offset, including deleted ones. It needs feature level 3.
+    #[n(12)]
+    FindVoids(#[n(0)] end: Offset) -> Voids {
+        access: TopicAccess::Describe,
+        retry: RetrySafety::ReadOnly,
+    }
 }
 
 /// The response to [`Query::ListRecentMessages`].
@@ -123,6 +130,10 @@ impl Query {
             }
             Self::DescribeObstacle => {
                 QueryResponse::DescribeObstacle(leader.store.obstacle().cloned())
+            }
+            Self::FindVoids(end) => {
+                let voids = leader.producers().transactions().voids();
+                QueryResponse::FindVoids(voids.within(Offset::ZERO..end))
             }
             Self::DescribeMirror => QueryResponse::DescribeMirror(leader.mirror_position()),
             Self::DescribeConflict => QueryResponse::DescribeConflict(leader.recent_conflict),

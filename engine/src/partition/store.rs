@@ -78,7 +78,7 @@ pub(crate) struct Store {
     slot_table: Option<Arc<SlotTable>>,
     /// Batches that recovery scans above the producer snapshot, before that snapshot is available.
     scanned_producers: ProducerTable,
-    /// The transactions of the snapshot and the scanned batches, once recovery has found a transactional batch.
+    /// The transactions of the snapshot and the scanned batches, once recovery has found a batch that affects them.
     scanned_transactions: Option<Box<TransactionTable>>,
     /// The producer table to install when the pending log reset completes.
     reset_producers: Option<ProducerTable>,
@@ -399,6 +399,7 @@ impl Store {
             appended.end_offset, first,
             "the log and the producer table assigned different offsets"
         );
+        self.note_segment_start(appended.first_offset);
         let mut first = appended.first_offset;
         let mut tail_bytes = 0;
         for batch in corelog_batch::batches(appended.bytes) {
@@ -416,6 +417,14 @@ impl Store {
         self.notify_cached(tail_bytes, cx);
         let append_time_ms = uses_append_time.then_some(append_time_ms);
         (appended.first_offset, append_time_ms)
+    }
+
+    /// Tells the summary of the voids if the append at `first` has started a segment.
+    fn note_segment_start(&mut self, first: Offset) {
+        let voids = self.producers.transactions_mut().voids_mut();
+        if !voids.is_empty() && self.log.starts_segment(first) {
+            voids.end_segment(first);
+        }
     }
 
     /// Applies the topic's deduplication window.
@@ -463,6 +472,7 @@ impl Store {
             let staged =
                 self.log
                     .append_replicated(&batch.header, batch.bytes, append_time_ms, now);
+            self.note_segment_start(batch.first);
             self.tail.push(batch.first, batch.end, staged, cx.memory);
         }
         tail_bytes
@@ -620,7 +630,7 @@ impl Store {
         let transactions = &mut self.scanned_transactions;
         let mut on_scanned = |header: &BatchHeader, batch: &[u8]| {
             if let Some(first) = Offset::from_wire(header.base_offset) {
-                if header.attributes.is_transactional() {
+                if TransactionTable::is_affected_by(header) {
                     // `finish_recovery` reports a snapshot that cannot be decoded.
                     let restore = || ProducerTable::restore(snapshot.as_ref()?).ok();
                     let initial = || {
@@ -698,7 +708,7 @@ impl Store {
         let high_watermark = self.high_watermark();
         let transactions = self.producers.transactions_mut();
         transactions.settle(high_watermark);
-        transactions.remember_deleted_markers(start_of_both_tiers);
+        transactions.voids_mut().set_log_start(start_of_both_tiers);
         transactions.forget_aborted_below(start);
     }
 

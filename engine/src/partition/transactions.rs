@@ -72,7 +72,7 @@ impl Store {
             });
         }
         let transactions = self.producers().transactions();
-        if !transactions.is_empty() {
+        if transactions.has_aborted() {
             fetched.aborted = aborted_in(&fetched.batches, |id, offset| {
                 transactions.is_aborted(id, offset)
             });

@@ -26,6 +26,7 @@ mod recent;
 mod rejections;
 mod snapshot;
 mod transactions;
+mod voids;
 
 use alloc::collections::{BTreeMap, VecDeque};
 use core::cmp::Ordering;
@@ -51,6 +52,7 @@ pub use recent::{RecentMessage, RecentMessages, RepeatedRecord};
 pub use rejections::{BatchStart, ConnectionOrder, REJECTION_TTL_MS, RejectedBatches, Submission};
 pub use snapshot::{SNAPSHOT_BYTES_MAX, SnapshotError};
 pub use transactions::TransactionTable;
+pub use voids::Voids;
 
 /// The metadata of an appended batch, used to detect duplicates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -142,6 +142,7 @@ impl ProducerTable {
             table.transactions = transactions
                 .map_err(|error| input.malformed(format!("invalid transactions: {error}")))?;
             table.transactions.reindex();
+            table.transactions.infer_voids();
         }
         if !input.rest.is_empty() {
             return Err(input.malformed(format!("{} trailing bytes", input.rest.len())));

@@ -1,4 +1,4 @@
-//! The transactions of one partition, as derived from its log.
+//! The transactions of one partition and its [`Voids`], as derived from its log.
 //!
 //! Invariants:
 //! 1. [`TransactionTable::record`] is called for every batch in log order, and [`TransactionTable::truncate`] reverts it.
@@ -17,6 +17,7 @@ use corelog_batch::transaction::EndMarker;
 use minicbor::{Decode, Encode};
 
 use super::markers::{ABORTED_MAX, OpenTransaction, has_transactional_records};
+use super::voids::{SPAN_BYTES_MAX, SPANS_MAX, Voids};
 use crate::ids::{Offset, Producer, ProducerEpoch, ProducerId, TransactionSerial};
 use crate::invariants::{Checker, invariant};
 use crate::limits::PRODUCERS_PER_PARTITION_MAX;
@@ -27,6 +28,10 @@ use crate::producer::batch_producer;
 const UNSETTLED_MAX: usize = 16_384;
 /// The number of aborted ranges or markers that take as much memory as one entry of the producer table.
 const ITEMS_PER_ENTRY: usize = 6;
+/// Maximum number of open transactions whose offsets are summarized. The records of further ones never count as voids.
+const SUMMARIZED_OPEN_MAX: usize = 128;
+/// Maximum number of spans for each of them.
+const OPEN_SPANS_MAX: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 struct Open {
@@ -73,15 +78,17 @@ pub struct TransactionTable {
     /// The first offset of each aborted range, by producer and exclusive end.
     #[n(3)]
     aborted: BTreeMap<(ProducerId, Offset), Offset>,
+    #[cbor(n(4), skip_if = "Voids::is_empty")]
+    voids: Voids,
+    /// The offsets of open transactions, which become voids after an abort.
+    #[cbor(n(5), skip_if = "BTreeMap::is_empty")]
+    undecided: BTreeMap<ProducerId, Voids>,
     /// The first offsets of `open`.
     #[cbor(skip)]
     starts: BTreeSet<Offset>,
     /// No aborted range ends below this offset.
     #[cbor(skip)]
     pruned_to: Offset,
-    /// The markers at the end of the deleted offsets. They stay known when their producers write the next ones.
-    #[cbor(skip)]
-    deleted_markers: Range<Offset>,
 }
 
 impl TransactionTable {
@@ -90,15 +97,48 @@ impl TransactionTable {
     pub(crate) const ENCODED_BYTES_MAX: usize = {
         let open = PRODUCERS_PER_PARTITION_MAX;
         let markers = 2 * PRODUCERS_PER_PARTITION_MAX;
-        32 * (open + markers + ABORTED_MAX + open) + 64 * UNSETTLED_MAX
+        let spans = SPANS_MAX + 1 + SUMMARIZED_OPEN_MAX * (OPEN_SPANS_MAX + 1);
+        32 * (open + markers + ABORTED_MAX + open) + 64 * UNSETTLED_MAX + SPAN_BYTES_MAX * spans
     };
 
-    /// Whether the table knows of no transaction.
+    /// Whether the table knows of no transaction and no void.
     pub fn is_empty(&self) -> bool {
         self.open.is_empty()
             && self.markers.is_empty()
             && self.aborted.is_empty()
             && self.unsettled.is_empty()
+            && self.voids.is_empty()
+    }
+
+    /// Whether the table has an aborted range.
+    pub(crate) fn has_aborted(&self) -> bool {
+        !self.aborted.is_empty()
+    }
+
+    /// Whether [`Self::record`] would change a table.
+    pub(crate) fn is_affected_by(header: &BatchHeader) -> bool {
+        header.attributes.is_transactional() || header.record_count <= header.last_offset_delta
+    }
+
+    /// The offsets without a message, including deleted ones.
+    pub fn voids(&self) -> &Voids {
+        &self.voids
+    }
+
+    /// The same, for compaction and for the boundaries of segments.
+    pub(crate) fn voids_mut(&mut self) -> &mut Voids {
+        &mut self.voids
+    }
+
+    /// Takes the last marker of each producer as the voids of a snapshot that has none, such as one of version 0.1.0.
+    pub(super) fn infer_voids(&mut self) {
+        if self.voids.is_empty() {
+            let markers = BTreeSet::from_iter(self.markers.values().map(|marker| marker.offset));
+            for offset in markers {
+                self.voids
+                    .add(offset..Offset(offset.get().saturating_add(1)));
+            }
+        }
     }
 
     /// The size of the table, in entries of [`crate::producer::ENTRY_BYTES`].
@@ -118,6 +158,10 @@ impl TransactionTable {
 
     /// Applies the batch at `offset`.
     pub fn record(&mut self, header: &BatchHeader, batch: &[u8], offset: Offset) {
+        if !Self::is_affected_by(header) {
+            return;
+        }
+        let offsets = offset..offset.plus(u64::from(header.last_offset_delta.unsigned_abs()) + 1);
         if has_transactional_records(header) {
             if let Some(Producer { id, epoch }) = batch_producer(header) {
                 let first = if holds(Rule::TransactionStartsAtWrite) {
@@ -127,15 +171,30 @@ impl TransactionTable {
                 };
                 let open = self.open.entry(id).or_insert(Open { epoch, first });
                 self.starts.insert(open.first);
+                if self.undecided.len() < SUMMARIZED_OPEN_MAX || self.undecided.contains_key(&id) {
+                    let undecided = self.undecided.entry(id).or_default();
+                    undecided.add(offsets);
+                    undecided.shrink_to(OPEN_SPANS_MAX);
+                }
             }
         } else if let Some(marker) = EndMarker::parse(header, batch)
             && let Ok(id) = u64::try_from(header.producer_id)
         {
+            self.voids.add(offsets);
             self.end(ProducerId(id), marker, offset);
+        } else {
+            // A replica or a mirror copies a batch that compaction has already thinned out.
+            let messages = header.record_count.unsigned_abs().into();
+            self.voids.add_some(offsets, messages);
         }
     }
 
     fn end(&mut self, producer: ProducerId, marker: EndMarker, offset: Offset) {
+        if let Some(undecided) = self.undecided.remove(&producer)
+            && !marker.is_commit
+        {
+            self.voids.extend(undecided);
+        }
         let open = self.open.remove(&producer);
         let previous = self.markers.get(&producer).copied();
         let follows_abort = previous.is_some_and(|previous| previous.follows_abort);
@@ -192,6 +251,7 @@ impl TransactionTable {
 
     /// Reverts the batches at and above `end`.
     pub(crate) fn truncate(&mut self, end: Offset) {
+        let mut voids_end = end;
         while let Some(marker) = self.unsettled.pop_back_if(|marker| marker.offset >= end) {
             let producer = marker.producer;
             self.markers.remove(&producer);
@@ -205,6 +265,10 @@ impl TransactionTable {
             self.open.insert(producer, open);
             let later = (producer, marker.offset)..=(producer, Offset(u64::MAX));
             let range = self.aborted.extract_if(later, |_, _| true).next();
+            if range.is_some() {
+                // The transaction is open again, and may yet commit.
+                voids_end = voids_end.min(open.first);
+            }
             if let Some((_, first)) = range
                 && first < open.first
             {
@@ -217,9 +281,11 @@ impl TransactionTable {
         self.open.retain(|_, open| open.first < end);
         // Only `unsafe-recover` truncates committed markers. Their outcome stands.
         self.markers.retain(|_, marker| marker.offset < end);
-        if end < self.deleted_markers.end {
-            self.deleted_markers = Range::default();
-        }
+        self.voids = self.voids.within(Offset::ZERO..voids_end);
+        self.undecided.retain(|id, undecided| {
+            *undecided = undecided.within(Offset::ZERO..end);
+            self.open.contains_key(id) && !undecided.is_empty()
+        });
         let cut = Vec::from_iter(
             self.aborted
                 .extract_if(.., |(_, range_end), _| *range_end > end),
@@ -246,6 +312,8 @@ impl TransactionTable {
             open: self.open.clone(),
             markers: self.markers.clone(),
             unsettled: self.unsettled.clone(),
+            voids: self.voids.clone(),
+            undecided: self.undecided.clone(),
             ..Self::default()
         };
         table.truncate(offset);
@@ -300,24 +368,6 @@ impl TransactionTable {
             self.pruned_to = offset;
             self.aborted.retain(|(_, end), _| *end >= offset);
         }
-    }
-
-    /// The offsets directly below the log start that are known to have had markers. Earlier ones may have had markers too.
-    pub(crate) fn deleted_markers(&self, log_start: Offset) -> Range<Offset> {
-        if self.deleted_markers.end == log_start {
-            return self.deleted_markers.clone();
-        }
-        let last = BTreeSet::from_iter(self.markers.values().map(|marker| marker.offset));
-        let descending = (0..log_start.get()).rev().map(Offset);
-        let first = descending
-            .take_while(|offset| last.contains(offset) || self.deleted_markers.contains(offset))
-            .last();
-        first.unwrap_or(log_start)..log_start
-    }
-
-    /// Keeps the result of [`Self::deleted_markers`], because the table has only the last marker of each producer.
-    pub(crate) fn remember_deleted_markers(&mut self, log_start: Offset) {
-        self.deleted_markers = self.deleted_markers(log_start);
     }
 
     /// Drops the markers below `offset`, except those of producers that are tracked or have an open transaction.
@@ -419,24 +469,29 @@ mod tests {
     }
 
     #[test]
-    fn deleted_markers_end_at_a_record_and_outlive_the_next_transaction() {
+    fn markers_and_aborted_records_are_voids() {
         let mut table = TransactionTable::default();
-        let append = |table: &mut TransactionTable, step: Step, offset: usize| {
+        let (commit, abort) = (Some(true), Some(false));
+        let log = [(1, None), (2, None), (2, commit), (1, None), (1, abort)];
+        for (offset, step) in log.into_iter().enumerate() {
             let bytes = batch(step, offset);
             let header = BatchHeader::parse(&bytes).unwrap();
             table.record(&header, &bytes, Offset(offset as u64));
-        };
-        let log = [(1, None), (2, None), (1, Some(true)), (2, Some(true))];
-        for (offset, step) in log.into_iter().enumerate() {
-            append(&mut table, step, offset);
+            table = crate::encoding::decode(&crate::encoding::encode(&table, 0)).unwrap();
         }
-        assert!(table.deleted_markers(Offset(2)).is_empty());
-        table.remember_deleted_markers(Offset(3));
-        append(&mut table, (1, None), 4);
-        append(&mut table, (1, Some(true)), 5);
-        assert_eq!(table.deleted_markers(Offset(4)), Offset(2)..Offset(4));
-        assert!(table.deleted_markers(Offset(5)).is_empty());
-        assert_eq!(table.deleted_markers(Offset(6)), Offset(5)..Offset(6));
+        assert_eq!(table.voids().messages(0..5), 1);
+        assert_eq!(table.voids().messages(2..5), 0);
+        assert_eq!(table.voids().run_before(Offset(4)), 2);
+
+        let mut without_voids = TransactionTable {
+            voids: Voids::default(),
+            ..table.clone()
+        };
+        without_voids.infer_voids();
+        assert_eq!(without_voids.voids().messages(0..5), 3);
+
+        table.truncate(Offset(4));
+        assert_eq!(table.voids().messages(0..2), 2);
     }
 
     #[test]

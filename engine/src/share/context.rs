@@ -6,9 +6,10 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::{RetryPolicy, ShareAction, ShareResponse, Subscription, WorkerId};
-use crate::ids::PartitionId;
+use crate::ids::{Offset, PartitionId};
 use crate::metadata::Image;
 use crate::partition::operation::{Fetch, FetchedPartition, PartitionDescription, Publish};
+use crate::producer::Voids;
 use crate::rejection::Rejection;
 pub use crate::share_settings::ShareSettings;
 use crate::time::Now;
@@ -74,6 +75,8 @@ pub enum ShareCall {
     Publish(Publish),
     /// Asks for the offsets of the source.
     DescribePartition,
+    /// Asks the source for its offsets without a message below this one.
+    FindVoids(Offset),
     /// An operation on another retry log of the group.
     Share(ShareAction),
 }
@@ -87,6 +90,8 @@ pub enum CallResponse {
     Published,
     /// Response to [`ShareCall::DescribePartition`].
     Partition(PartitionDescription),
+    /// Response to [`ShareCall::FindVoids`].
+    Voids(Voids),
     /// Response to [`ShareCall::Share`].
     Share(Box<ShareResponse>),
 }

@@ -12,6 +12,7 @@ use super::{
     WorkerState,
 };
 use crate::ids::{Offset, PartitionId, PartitionIndex};
+use crate::producer::Voids;
 use crate::rejection::Rejection;
 use crate::request_table::{LogRules, RetrySafety, requests};
 
@@ -130,8 +131,9 @@ requests! {
     }
 
     /// Removes the messages below this offset that no worker has received, because DeleteRecords has deleted them.
+    /// The voids of the source are not counted as lost.
     #[n(11)]
-    Purge(#[n(0)] end: Offset) -> () {
+    Purge(#[n(0)] end: Offset, #[n(1)] voids: Option<Voids>) -> () {
         access: Access::Brokers,
         retry: RetrySafety::Idempotent,
         needs_writable_log: true,

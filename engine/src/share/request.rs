@@ -101,6 +101,9 @@ pub struct ShareFetch {
     /// Set for a probe that no client awaits, which must not take the place of another fetch.
     #[n(4)]
     pub is_watch: bool,
+    /// Set if the worker is no member of the group, as over HTTP, so that only its fetches show that it is running.
+    #[cbor(n(5), skip_if = "crate::encoding::is_false")]
+    pub is_memberless: bool,
 }
 
 /// The limits and the holder of a lease.
@@ -482,6 +485,10 @@ pub struct ShareStatus {
     /// Whether a mirror has set the position, and no worker has fetched since.
     #[cbor(n(23), skip_if = "crate::encoding::is_false")]
     pub is_copied: bool,
+    /// The time since a worker without membership last fetched or waited on this leader, in milliseconds. Only
+    /// [`super::DescribeShare`] reports it.
+    #[n(25)]
+    pub memberless_idle_ms: Option<u64>,
 }
 
 /// Sums of the fields of the same names in [`RedriveProgress`].
@@ -574,7 +581,7 @@ pub struct ShareTotals {
     /// Dead letters that a redrive made available again.
     #[n(8)]
     pub redriven: u64,
-    /// The offset after the highest message that was skipped by key since the last reset. Zero if there is none.
+    /// No message from this offset was skipped or canceled, except by a reset. Zero if none ever was.
     #[n(9)]
     pub skip_end: Offset,
     /// Dead letters that were discarded, if there are any.

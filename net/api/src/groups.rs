@@ -141,7 +141,7 @@ pub struct Lag {
     /// The age of the oldest unprocessed record, by its timestamp. Null if it is unknown.
     #[cfg_attr(feature = "openapi", schema(required))]
     pub lag_ms: Option<u64>,
-    /// Records that retention deleted before the group had committed them.
+    /// Messages that retention deleted before the group had committed them. Markers and aborted or compacted records do not count.
     pub expired_records: u64,
 }
 
@@ -386,9 +386,22 @@ pub struct ResetResponse<'a> {
     /// In a dry run, an upper bound of the unprocessed messages that the group would skip, including pending retries.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub skipped_messages: Option<u64>,
+    /// In a dry run, the work that the reset would discard or deliver again, for a person who must confirm it. Absent if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub consequences: Option<String>,
     /// Signs of running consumers that are not members of the group, each with its consequence and remedy.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
+}
+
+/// What the deletion of a group would discard.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct GroupDeletionPreview {
+    /// The unprocessed messages, retries, dead letters, skips and running clients, for a person who must confirm the deletion.
+    /// Null if there are none, or if the group has members and cannot be deleted.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub warning: Option<String>,
 }
 
 /// The result of a reset or dry run for one partition.

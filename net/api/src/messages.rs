@@ -45,6 +45,7 @@ pub struct FetchRequest {
     pub max_wait_ms: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<FetchFrom>,
+    /// `read_committed` by default, which skips aborted transactions and stops at the oldest open one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub isolation: Option<Isolation>,
     /// Leases the messages for this long, which makes the group a share group.
@@ -87,6 +88,7 @@ pub struct ReadRequest {
     pub max_bytes: Option<usize>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_wait_ms: Option<u64>,
+    /// `read_committed` by default, which skips aborted transactions and stops at the oldest open one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub isolation: Option<Isolation>,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -278,7 +278,15 @@ operations! {
         document: [forwarded().errors(&[404, 409])],
     }
 
-    /// Delete an empty group.
+    /// Say what the deletion of a group would discard.
+    PreviewGroupDeletion: GET "/v1/groups/{group}/deletion-preview" {
+        call: preview_group_deletion(group: String),
+        response: 200 groups::GroupDeletionPreview,
+        priority: Admin, memory: Unpaged, quota: Cpu,
+        document: [forwarded().errors(&[404])],
+    }
+
+    /// Delete a group that has no members and no running workers.
     DeleteGroup: DELETE "/v1/groups/{group}" {
         call: delete_group(group: String),
         response: 204 (),

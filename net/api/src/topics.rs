@@ -387,6 +387,9 @@ pub struct DeletionPreview {
     pub groups: Vec<UnprocessedMessages>,
     /// The groups whose dead letters are among the messages, each with the most that it may not have redriven.
     pub unredriven: Vec<UnprocessedMessages>,
+    /// For the deletion of the topic, the groups that have dead letters from it, which could no longer be redriven.
+    #[serde(default)]
+    pub orphaned: Vec<UnprocessedMessages>,
     /// Whether there may be further such groups, which the caller may not describe or the broker has not examined.
     pub has_unknown_groups: bool,
     /// Whether retention would no longer wait for the topic's groups.

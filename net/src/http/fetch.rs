@@ -219,7 +219,9 @@ pub fn validate_fetch(body: api::FetchRequest) -> Result<FetchRequest, Problem> 
         topics,
         positions,
         from: body.from,
-        isolation: body.isolation.unwrap_or_default().to_engine(),
+        isolation: body
+            .isolation
+            .map_or(Isolation::ReadCommitted, |level| level.to_engine()),
         fence,
         messages_max: messages_max as usize,
         bytes_max,

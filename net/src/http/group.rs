@@ -234,8 +234,8 @@ pub struct PartitionLag {
 pub struct LogStats {
     /// The log start offset.
     pub log_start_offset: Offset,
-    /// The number of offsets directly below it that are known to have had transaction markers.
-    pub deleted_markers: u64,
+    /// The offsets between the group's position and the log start that are known to have had no message.
+    pub deleted_voids: u64,
     /// The high watermark.
     pub high_watermark: Offset,
     /// Size of the retained log, in bytes.
@@ -330,15 +330,14 @@ impl PartitionLag {
         share.paused_messages
     }
 
-    /// Counts the records that retention deleted before the group processed them.
+    /// Counts the messages that retention deleted before the group processed them.
     pub fn expired_records(&self, stats: &LogStats) -> u64 {
         if let Some(share) = &self.share {
             return share.totals.expired;
         }
         self.committed.map_or(0, |committed| {
             let deleted = stats.log_start_offset.get().saturating_sub(committed.get());
-            // A consumer that commits the offset after its last message stays before the marker that follows it.
-            deleted.saturating_sub(stats.deleted_markers)
+            deleted.saturating_sub(stats.deleted_voids)
         })
     }
 }

@@ -235,6 +235,7 @@ pub fn reset_response(
     request: &ResetRequest,
     offsets: &[ResetOffset],
     skipped_messages: Option<u64>,
+    consequences: Option<String>,
     warnings: Vec<String>,
 ) -> HttpResponse {
     HttpResponse::json(
@@ -244,6 +245,7 @@ pub fn reset_response(
             dry_run: request.dry_run,
             offsets: offsets.into(),
             skipped_messages,
+            consequences,
             warnings,
         },
     )
@@ -272,7 +274,7 @@ mod tests {
             remote: None,
             compaction: None,
             last_stable_offset: None,
-            deleted_markers: 0,
+            deleted_voids: 0,
             held: None,
         }
     }

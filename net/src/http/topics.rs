@@ -323,7 +323,7 @@ mod tests {
             remote: None,
             compaction: None,
             last_stable_offset: None,
-            deleted_markers: 0,
+            deleted_voids: 0,
             held: None,
         };
         let states = [

@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use corelog_engine::controller::{ConfigDescription, TopicChange};
 use corelog_engine::ids::TopicId;
-use corelog_engine::metadata::{
-    ConfigSource, GroupConfig, ListEdit, SettingDescription, SettingKind, Topic,
-};
+use corelog_engine::metadata::{ConfigSource, ListEdit, SettingDescription, SettingKind, Topic};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_wire::{
     AlterConfigsResourceResponse, AlterableConfig, DescribeConfigsResource,
@@ -60,10 +58,10 @@ pub fn topic_configs(
 /// Builds the DescribeConfigs result for a group.
 pub fn group_configs(
     resource: &DescribeConfigsResource,
-    config: &GroupConfig,
+    settings: Vec<SettingDescription>,
     options: DescribeConfigsOptions,
 ) -> DescribeConfigsResult {
-    describe_resource(resource, config.describe(), SOURCE_GROUP, options)
+    describe_resource(resource, settings, SOURCE_GROUP, options)
 }
 
 /// Describes a read-only broker setting that is fixed at startup.

@@ -1,6 +1,7 @@
 //! Share groups, retries and dead letters, as specified in `docs/delivery.md`.
 
 mod attention;
+mod consequences;
 mod dead_letters;
 mod deduplication;
 mod descriptions;
@@ -9,6 +10,7 @@ mod growth;
 mod holds;
 mod http;
 mod kafka;
+mod losses;
 mod many_cores;
 mod native_client;
 mod removal;

@@ -2,6 +2,7 @@
 
 use corelog_harness::kafka::Connection;
 use corelog_harness::wait;
+use corelog_steps::delivery::kafka::Member;
 use corelog_steps::delivery::payloads;
 use corelog_steps::delivery::transactions::{create_sparse_topic, transact};
 use corelog_steps::message;
@@ -14,11 +15,11 @@ use super::Fixture;
 fn workers_receive_only_the_records_of_their_isolation_level() {
     let fixture = Fixture::standalone();
     create_sparse_topic(&fixture, "prices");
-    let settings = json!({ "settings": { "share.isolation.level": "read_committed" } });
-    fixture.call("PATCH", "/v1/groups/committed/settings", &settings);
+    let settings = json!({ "settings": { "share.isolation.level": "read_uncommitted" } });
+    fixture.call("PATCH", "/v1/groups/uncommitted/settings", &settings);
     for (group, expected) in [
-        ("committed", &["b1", "a2", "d1"][..]),
-        ("default", &["b1", "a2", "aborted", "d1"]),
+        ("default", &["b1", "a2", "d1"][..]),
+        ("uncommitted", &["b1", "a2", "aborted", "d1"]),
     ] {
         let messages = fixture.lease(group, "prices", expected.len());
         assert_eq!(payloads(&messages), expected);
@@ -36,6 +37,39 @@ fn workers_receive_only_the_records_of_their_isolation_level() {
 }
 
 #[test]
+fn http_fetches_skip_aborted_records_by_default() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({}));
+    transact(&fixture, "t", &[("a", "aborted")], false);
+    transact(&fixture, "t", &[("a", "committed")], true);
+    let read = |body| fixture.post("/v1/topics/t/messages:read", body)["messages"].take();
+    let first = json!([{ "partition": 0, "offset": 0 }]);
+    let messages = wait::for_value("the transaction is stable", || {
+        let messages = read(json!({ "positions": first }));
+        messages.as_array().filter(|all| !all.is_empty()).cloned()
+    });
+    assert_eq!(payloads(&messages), ["committed"]);
+    let fetched = fixture.fetch("g", json!({ "topic": "t", "from": "earliest" }));
+    assert_eq!(payloads(&fetched), ["committed"]);
+    let all = read(json!({ "positions": first, "isolation": "read_uncommitted" }));
+    assert_eq!(all[0]["payload"], "aborted");
+}
+
+#[test]
+fn new_kafka_share_group_gets_the_waiting_committed_records() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({}));
+    transact(&fixture, "t", &[("a", "aborted")], false);
+    transact(&fixture, "t", &[("a", "committed")], true);
+    let connection = Connection::open(&fixture.cluster.addresses()[0]).unwrap();
+    let mut member = Member::new(connection, "t");
+    // A heartbeat subscribes without a start position.
+    member.join();
+    wait::until("the group has subscribed", || member.position().is_some());
+    assert_eq!(member.acquire(1), [(2, 1)]);
+}
+
+#[test]
 fn group_with_only_markers_and_aborted_records_left_has_no_lag() {
     let fixture = Fixture::standalone();
     fixture.create_topic("ledger", 1, json!({}));
@@ -46,8 +80,8 @@ fn group_with_only_markers_and_aborted_records_left_has_no_lag() {
         &[("b", "aborted"), ("c", "aborted")],
         false,
     );
-    let settings = json!({ "settings": { "share.isolation.level": "read_committed" } });
-    fixture.call("PATCH", "/v1/groups/committed/settings", &settings);
+    let settings = json!({ "settings": { "share.isolation.level": "read_uncommitted" } });
+    fixture.call("PATCH", "/v1/groups/uncommitted/settings", &settings);
     let offsets = json!({ "offsets": [{ "topic": "ledger", "partition": 0, "offset": 1 }] });
     fixture.post("/v1/groups/consumer/offsets:commit", offsets);
     let mut kafka = Connection::open(&fixture.cluster.addresses()[0]).unwrap();

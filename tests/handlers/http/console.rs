@@ -31,7 +31,9 @@ fn read_returns_only_the_given_partitions_and_placement_is_paginated() {
     let body = json!({ "positions": [{ "partition": 1, "offset": 1 }], "max_messages": 1 });
     let read = http.post(path, &body).unwrap();
     assert_eq!(read["messages"][0]["offset"], 1);
-    let next = json!([{ "topic": "orders", "partition": 1, "offset": 2, "high_watermark": 3 }]);
+    let next = json!([{
+        "topic": "orders", "partition": 1, "offset": 2, "high_watermark": 3, "last_stable_offset": 3,
+    }]);
     assert_eq!(read["next_offsets"], next);
     for (positions, status) in [
         (json!([]), 400),

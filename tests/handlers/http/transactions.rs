@@ -39,8 +39,9 @@ fn reads_pass_invisible_offsets_and_stop_at_an_open_transaction() {
     leave_open(&address, "a", 1..2);
     fixture.publish("orders", json!([{ "payload": "plain" }]));
     // The log has an aborted record, its marker, a record of an open transaction and a plain record.
+    let uncommitted = json!({ "topic": "orders", "isolation": "read_uncommitted" });
     assert_eq!(
-        payloads(&fixture.fetch("g", json!({ "topic": "orders" }))),
+        payloads(&fixture.fetch("g", uncommitted)),
         json!(["0", "1", "plain"])
     );
     let fetched = fetch_committed(&mut fixture, json!({ "max_bytes": 1 }));

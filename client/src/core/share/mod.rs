@@ -27,7 +27,7 @@ pub struct ShareSettings {
     /// The topics to consume.
     pub topics: Vec<WireString>,
     /// Where the group starts in a topic that it has not read. `None` uses the group's
-    /// `share.auto.offset.reset`. [`StartAt::Offset`] is not supported.
+    /// `share.auto.offset.reset`, which is the earliest message by default. [`StartAt::Offset`] is not supported.
     pub start: Option<StartAt>,
     /// The duration of a lease and of each extension, from 100 to 3,600,000 milliseconds. `None` uses
     /// the group's `share.record.lock.duration.ms`.

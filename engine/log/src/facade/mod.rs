@@ -449,6 +449,11 @@ impl Log {
         }
     }
 
+    /// Whether `offset` is the first of a segment.
+    pub fn starts_segment(&self, offset: Offset) -> bool {
+        self.store.segments.containing(offset) == Some(offset)
+    }
+
     /// The segment that contains `offset`, if it is closed. If its seal must be read first, a later call
     /// returns the result.
     pub fn closed_segment(

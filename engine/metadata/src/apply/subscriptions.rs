@@ -8,10 +8,11 @@ use corelog_base::ids::{LogId, TopicId};
 use corelog_base::rejection::{DetailedRejection, Rejection};
 use siphasher::sip128::SipHasher24;
 
+use crate::share::SubscriptionKind;
 use crate::topic_name::retry_topic_name;
 use crate::{
-    Applied, ApplyError, GroupConfigChange, Image, PartitionAssignment, SubscriptionCreated, Topic,
-    TopicSettings, TopicTag,
+    Applied, ApplyError, GroupConfigChange, GroupSetting, Image, PartitionAssignment,
+    SubscriptionCreated, Topic, TopicSettings, TopicTag,
 };
 
 impl Image {
@@ -103,6 +104,21 @@ impl Image {
             .chain([id])
             .map(|id| self.delete_topic(id));
         deleted.collect::<Result<_, _>>().map(Applied::from_parts)
+    }
+
+    /// Stores the isolation level of each share group as its setting, before the default changes.
+    pub(super) fn pin_isolation_levels(&mut self) {
+        let groups = Vec::from_iter(self.retry_topics().filter_map(|topic| {
+            let subscription = topic.subscription.as_ref()?;
+            let tenant = self.registry.tenant_named(&topic.tenant)?;
+            (subscription.kind == SubscriptionKind::Share)
+                .then(|| (tenant.id, subscription.group.clone()))
+        }));
+        for (tenant, group) in groups {
+            let configs = self.group_configs.entry(tenant).or_default();
+            let config = configs.entry(group).or_default();
+            config.pin(GroupSetting::IsolationLevel, self.feature_level);
+        }
     }
 
     pub(super) fn change_group_config(

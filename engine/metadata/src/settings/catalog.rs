@@ -259,7 +259,7 @@ impl Domain {
             Policies => "delete".into(),
             Replicas | TopicId | TopicName | Zone => String::new(),
             Text(default) => default.into(),
-            StartPosition => "latest".into(),
+            StartPosition => "earliest".into(),
         }
     }
 

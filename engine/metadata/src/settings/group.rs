@@ -1,7 +1,7 @@
 //! Group settings, which can be set before the group exists.
 //!
 //! All settings of Apache Kafka 4.4 (KIP-848, KIP-932, KIP-1071, KIP-1191) exist with its names and wider ranges.
-//! The defaults are the same, except for `share.delivery.count.limit`.
+//! The defaults are the same, except for `share.delivery.count.limit`, `share.auto.offset.reset` and `share.isolation.level`.
 //! Values are validated when a record is applied, so changing a range requires a new feature level.
 
 use alloc::collections::BTreeMap;
@@ -15,7 +15,7 @@ use minicbor::{Decode, Decoder, Encode, decode};
 
 use super::catalog::{INT_MAX, int, long, settings};
 use super::{Domain, Setting, SettingDescription, invalid};
-use crate::{GroupType, OffsetQuery};
+use crate::{FeatureLevel, GroupType, Isolation, OffsetQuery};
 
 const SESSION_TIMEOUT: Domain = int(
     *SESSION_TIMEOUT_MS.start() as i64,
@@ -57,7 +57,7 @@ settings! {
         "Kafka's name for corelog.retry.max.attempts, which takes precedence if the group sets both.";
     ShareHeartbeatIntervalMs, "share.heartbeat.interval.ms", HEARTBEAT_INTERVAL,
         "Milliseconds between the heartbeats of a share consumer.";
-    IsolationLevel, "share.isolation.level", Domain::Choice(&["read_uncommitted", "read_committed"]),
+    IsolationLevel, "share.isolation.level", Domain::Choice(&["read_committed", "read_uncommitted"]),
         "With read_committed, a share group waits for open transactions and skips aborted ones.";
     RecordLockDurationMs, "share.record.lock.duration.ms", int(*LEASE_MS.start() as i64, *LEASE_MS.end() as i64, 30_000),
         "The lease duration in milliseconds for clients that do not choose one.";
@@ -110,6 +110,15 @@ impl GroupSetting {
     pub fn names_dead_letter_topic(self) -> bool {
         matches!(self, Self::DeadLetterTopic | Self::KafkaDeadLetterTopic)
     }
+
+    /// All brokers must agree on a default, so those of version 0.1.0 apply until the upgrade is finalized.
+    fn default_value(self, level: FeatureLevel) -> String {
+        match self {
+            Self::AutoOffsetReset if level < FeatureLevel::V0_2 => "latest".into(),
+            Self::IsolationLevel if level < FeatureLevel::V0_2 => "read_uncommitted".into(),
+            _ => self.domain().default_value(),
+        }
+    }
 }
 
 /// The explicitly set settings of a group, as normalized values by name.
@@ -141,6 +150,26 @@ impl GroupConfig {
     /// The value of a setting, if it is set.
     pub fn value(&self, setting: GroupSetting) -> Option<&str> {
         self.0.get(setting.name()).map(String::as_str)
+    }
+
+    /// The value or the default of a setting, in a cluster at `level`.
+    fn effective(&self, setting: GroupSetting, level: FeatureLevel) -> String {
+        let explicit = self.value(setting).map(String::from);
+        explicit.unwrap_or_else(|| setting.default_value(level))
+    }
+
+    /// Sets a setting to the value that it has at `level`, so that a later default does not change it.
+    pub(crate) fn pin(&mut self, setting: GroupSetting, level: FeatureLevel) {
+        let value = self.effective(setting, level);
+        self.0.insert(setting.name().into(), value);
+    }
+
+    /// The records that a share group receives.
+    pub fn isolation(&self, level: FeatureLevel) -> Isolation {
+        match &*self.effective(GroupSetting::IsolationLevel, level) {
+            "read_uncommitted" => Isolation::ReadUncommitted,
+            _ => Isolation::ReadCommitted,
+        }
     }
 
     /// The value of an integer setting, if it is set.
@@ -179,9 +208,10 @@ impl GroupConfig {
         self.value(setting).filter(|name| !name.is_empty())
     }
 
-    /// The configured start of a subscription that is created at `now_ms`, in milliseconds since the Unix epoch.
-    pub fn start(&self, now_ms: u64) -> Option<OffsetQuery> {
-        start_position(self.value(GroupSetting::AutoOffsetReset)?, now_ms)
+    /// The start of a subscription that is created at `now_ms`, in milliseconds since the Unix epoch.
+    pub fn start(&self, now_ms: u64, level: FeatureLevel) -> OffsetQuery {
+        let value = self.effective(GroupSetting::AutoOffsetReset, level);
+        start_position(&value, now_ms).expect("a stored start position is invalid")
     }
 
     /// The configured session timeout of the members of a group of this type.
@@ -203,12 +233,10 @@ impl GroupConfig {
     }
 
     /// Describes all settings, sorted by name.
-    pub fn describe(&self) -> Vec<SettingDescription> {
+    pub fn describe(&self, level: FeatureLevel) -> Vec<SettingDescription> {
         let describe = |&setting: &GroupSetting| SettingDescription {
             name: setting.name(),
-            value: self
-                .value(setting)
-                .map_or_else(|| setting.domain().default_value(), String::from),
+            value: self.effective(setting, level),
             is_default: self.value(setting).is_none(),
             read_only: false,
             kind: setting.kind(),

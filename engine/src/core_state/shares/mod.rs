@@ -176,6 +176,11 @@ impl Logs {
         for &log in &fetch.logs {
             pass.reached += 1;
             let state = self.availability(log, worker, partitions, env);
+            if fetch.is_memberless
+                && let Some(state) = self.get_mut(log)
+            {
+                state.on_memberless_fetch(env.now.monotonic);
+            }
             let result = match (state, &mut remaining) {
                 (Err(rejection), _) => Err(rejection),
                 (Ok(Availability::Reading), _) => {
@@ -531,8 +536,13 @@ impl Shares {
     /// Times out requests, and polls every log. Called once a second.
     pub fn maintain(&mut self, partitions: &mut Partitions, cx: &mut CoreContext) {
         self.logs.remove_ended_claims();
-        for (_, log) in self.logs.host.machines_mut() {
+        for (id, log) in self.logs.host.machines_mut() {
             log.expire_deferred(cx);
+            let waiting = self.fetches.waiting_for(id);
+            let mut requests = waiting.filter_map(|fetch| self.fetches.request(fetch));
+            if requests.any(|fetch| fetch.is_memberless) {
+                log.on_memberless_fetch(cx.now);
+            }
         }
         for unloaded in self.logs.host.supervise(partitions, cx) {
             self.release(unloaded, cx);

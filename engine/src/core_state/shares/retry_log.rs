@@ -179,6 +179,10 @@ impl RetryLog {
         self.partition.distinguishes_workers()
     }
 
+    pub fn on_memberless_fetch(&mut self, now: Monotonic) {
+        self.partition.on_memberless_fetch(now);
+    }
+
     pub fn claims(&self, worker: WorkerId) -> bool {
         self.partition.claims(worker)
     }

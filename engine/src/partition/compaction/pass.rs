@@ -33,7 +33,7 @@ use crate::log::{
 use crate::mutations::{Rule, holds};
 use crate::partition::store::Store;
 use crate::partition::{PartitionEvent, Replica};
-use crate::producer::batch_producer;
+use crate::producer::{Voids, batch_producer};
 use crate::report::Report;
 
 /// The work of one step, in bytes. A publish waits for several steps, and each key in one is a cache miss.
@@ -98,6 +98,9 @@ pub(crate) struct Pass {
     /// The size of the run's new segment without placeholders, and the number of records that it lacks.
     run_bytes: u64,
     run_removed: u64,
+    /// The offsets below `voids_end` that have no message once the pass has ended.
+    voids: Voids,
+    voids_end: Offset,
 }
 
 impl Pass {
@@ -133,6 +136,8 @@ impl Pass {
             filter: None,
             run_bytes: 0,
             run_removed: 0,
+            voids: Voids::default(),
+            voids_end: log.start(),
         })
     }
 
@@ -279,6 +284,10 @@ impl Pass {
     }
 
     fn end_segment(&mut self, segment: ClosedSegment, store: &mut Store, cx: &mut Context) {
+        if self.stage != Stage::Mapping {
+            self.add_voids_before(segment.end);
+            self.voids.end_segment(segment.end);
+        }
         match self.stage {
             Stage::Mapping => self.enter(Stage::Checking),
             Stage::Checking => {
@@ -385,12 +394,18 @@ impl Pass {
         let mut must_change = false;
         let outcome = filter.advance(budget, |record| {
             let offset = Offset(record.offset(&header).unsigned_abs());
-            match self.stage {
-                Stage::Mapping => growth_bytes += self.map_record(record, offset),
-                Stage::Checking => must_change = must_change || !self.retains(record, offset),
-                Stage::Writing(_) | Stage::Swapping => return self.retains(record, offset),
+            if self.stage == Stage::Mapping {
+                growth_bytes += self.map_record(record, offset);
+                return true;
             }
-            true
+            let is_retained = self.retains(record, offset);
+            if is_retained {
+                self.add_voids_before(offset);
+                self.voids_end = self.voids_end.max(offset.plus(1));
+            }
+            let is_checking = self.stage == Stage::Checking;
+            must_change |= is_checking && !is_retained;
+            is_retained || is_checking
         });
         *budget = budget.saturating_sub_unsigned(growth_bytes);
         match outcome.map_err(|error| undecodable(&header, error))? {
@@ -405,6 +420,12 @@ impl Pass {
             }
         }
         Ok(())
+    }
+
+    /// Records that no message remains between the last retained one and `end`. A segment that is read again adds nothing.
+    fn add_voids_before(&mut self, end: Offset) {
+        self.voids.add(self.voids_end..end);
+        self.voids_end = self.voids_end.max(end);
     }
 
     /// Returns the bytes that the map moved to grow.
@@ -521,6 +542,10 @@ impl Pass {
             .store
             .log
             .set_compacted(compacted, cx.disk(self.partition));
+        // The pass has skipped the records that retention deleted while it ran.
+        let examined = replica.log().start()..self.dirty.end.min(self.voids_end);
+        let transactions = replica.store.producers_mut().transactions_mut();
+        transactions.voids_mut().replace(examined, &self.voids);
         replica.compaction.end_backoff();
         cx.counters.compaction.passes += 1;
         if self.dirty.end < self.goal {

@@ -309,7 +309,8 @@ pub(super) fn reset(Offset(offset): Offset, state: &mut State, cx: &ShareContext
     totals.count_skipped(state.window.messages_below(offset));
     totals.count_skipped(state.parked.messages_below(offset));
     totals.count_skipped(offset.saturating_sub(state.progress.frontier));
-    totals.skip_end = Offset::ZERO;
+    // A later reset to an earlier offset would deliver the skipped messages below this one.
+    totals.skip_end = totals.skip_end.min(Offset(offset));
     // Like any skipped message, a canceled one is delivered after a reset.
     while cx.subscription.kind == SubscriptionKind::Share
         && let Some(&canceled) = state.finished.first()

@@ -6,7 +6,6 @@ use super::Budget;
 use super::delays::{self, Delayed};
 use super::draining::Draining;
 use super::entry::{Entry, KeyHash, Order, Phase, Run};
-use super::retention::expire_unread;
 use super::source_batch::SourceBatch;
 use super::source_cache::{Lookup, SourceCache};
 use super::state::State;
@@ -76,11 +75,8 @@ pub(super) fn advance(
         step.state.progress.frontier = match source.lookup(frontier) {
             Lookup::Batch(batch) => step.admit_batch(batch, frontier, cx),
             Lookup::Gap(end) => end,
-            Lookup::Deleted(end) => {
-                expire_unread(end, step.state, cx);
-                end
-            }
-            Lookup::Uncached => break,
+            // `retention::expire` passes deleted offsets.
+            Lookup::Deleted(_) | Lookup::Uncached => break,
         };
         if step.state.progress.frontier == frontier {
             break;

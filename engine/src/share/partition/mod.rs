@@ -10,6 +10,7 @@ mod compact_map;
 mod turns;
 mod entry;
 mod journal;
+mod void_lookup;
 mod window;
 mod parked;
 mod lanes;
@@ -68,9 +69,11 @@ use self::reservation_round::Tokens;
 use self::rewrite::Rewrite;
 use self::selection::{Limits, Offer, Selection};
 use self::snapshot::Snapshot;
+use self::source_cache::Lookup;
 use self::source_watch::SourceWatch;
 use self::spill::{Demand, Spill};
 use self::state::State;
+use self::void_lookup::VoidLookup;
 use super::{
     Availability, CallToken, Content, Contract, LeaseRequest, Leased, OUTBOX_BATCH_BYTES, Outbox,
     Recipient, Redrives, ShareAction, ShareContext, ShareResponse, ShareSettings, ShareStatus,
@@ -131,6 +134,7 @@ pub struct SharePartition {
     rewrite: Rewrite,
     rekeying: Rekeying,
     watch: SourceWatch,
+    void_lookup: VoidLookup,
     /// The latest messages that failed and could be neither retried nor dead-lettered.
     losses: Losses,
     /// Whether the last poll could copy failed messages into the retry log.
@@ -145,6 +149,8 @@ pub struct SharePartition {
     outbox_batch: Vec<CopyRef>,
     /// Messages are read ahead until this time.
     demand_until: Monotonic,
+    /// When a worker that is no member of the group last fetched or waited for messages.
+    memberless_at: Option<Monotonic>,
     /// The message limit of the latest lease request.
     lease_messages: u32,
     /// The longest run that it allowed.
@@ -191,6 +197,7 @@ impl SharePartition {
             rewrite: Rewrite::default(),
             rekeying: Rekeying::default(),
             watch: SourceWatch::new(source, now),
+            void_lookup: VoidLookup::default(),
             losses: Losses::default(),
             may_copy: true,
             snapshot: None,
@@ -200,6 +207,7 @@ impl SharePartition {
             isolation: Isolation::new(log),
             outbox_batch: Vec::new(),
             demand_until: Monotonic(0),
+            memberless_at: None,
             lease_messages: 0,
             run_max: 1,
             is_starved: false,
@@ -320,10 +328,6 @@ impl SharePartition {
             return self.await_sources(cx);
         }
         let mut has_more_work = self.fill_window(cx);
-        // The admission has found a gap.
-        if self.is_suspended(cx) {
-            return Availability::Empty;
-        }
         let offer = self.offer(known_worker(worker), cx);
         if let Ok(offer) = offer
             && let Some(next) = Selection::new(Limits::NEXT, offer, &self.state, &self.buffers, cx)
@@ -342,11 +346,20 @@ impl SharePartition {
             self.next_wake = Some(cx.now.monotonic);
         }
         // `Empty` would let a fetch with a short timeout wrongly report that the group has caught up.
-        if has_more_work || self.buffers.is_loading() || offer == Err(Standing::Asking) {
+        let is_loading = self.buffers.is_loading() || self.passes_deleted_offsets(cx);
+        if has_more_work || is_loading || offer == Err(Standing::Asking) {
             Availability::Reading
         } else {
             self.await_sources(cx)
         }
+    }
+
+    /// Whether the frontier is about to move past offsets that the source has deleted.
+    fn passes_deleted_offsets(&self, cx: &ShareContext) -> bool {
+        let next = self.buffers.source.lookup(self.state.progress.frontier);
+        matches!(next, Lookup::Deleted(_))
+            && self.reads_source(cx)
+            && !self.void_lookup.is_failing()
     }
 
     /// The availability of a partition that has no messages to lease, unless the sources of a cutover release some.
@@ -379,10 +392,6 @@ impl SharePartition {
             return None;
         }
         self.fill_window(cx);
-        // The admission has found a gap.
-        if self.is_suspended(cx) {
-            return None;
-        }
         recipient.worker = known_worker(recipient.worker);
         let offer = self.offer(recipient.worker, cx).ok()?;
         // A worker settles a run in the order of the topic, which may not be that of this partition yet.
@@ -404,6 +413,11 @@ impl SharePartition {
         let count: u32 = leased.ranges.iter().map(|range| range.count).sum();
         self.is_starved = leased.available == 0 && count < request.messages_max / 2;
         Some(leased)
+    }
+
+    /// Records that a worker without membership is fetching. A call is repeated once a second while its fetch waits.
+    pub fn on_memberless_fetch(&mut self, now: Monotonic) {
+        self.memberless_at = Some(now);
     }
 
     /// Whether [`Self::availability`] depends on the worker, because one is reserved for a suspect.
@@ -517,11 +531,11 @@ impl SharePartition {
                 self.buffers.source.release_below(u64::MAX);
                 ShareResponse::ResetShare(())
             }
-            ShareAction::Purge(end) => {
+            ShareAction::Purge(end, voids) => {
                 if i64::try_from(end.0).is_err() {
                     return Err(Rejection::OffsetOutOfRange(None));
                 }
-                purge::start(end.0, state, cx);
+                purge::start(end.0, &voids.unwrap_or_default(), state, cx);
                 ShareResponse::Purge(())
             }
             ShareAction::RecheckSources => {
@@ -620,6 +634,9 @@ impl SharePartition {
         } else if token == SourceWatch::TOKEN {
             self.watch
                 .on_response(&result, state, &mut self.buffers.source, cx);
+        } else if token == VoidLookup::TOKEN {
+            self.void_lookup
+                .on_response(result, &mut self.buffers.source, cx);
         } else {
             self.buffers.on_response(token, result, cx);
         }
@@ -663,7 +680,12 @@ impl SharePartition {
         }
         self.may_copy = !cx.is_congested && !state.exceeds_quota(cx) && !state.awaits_quota;
         self.watch.poll(state, source, parking, cx);
-        let has_expired = has_final_keys && retention::expire(state, source, losses, expiring, cx);
+        let has_expired = if self.void_lookup.is_needed(state, source, cx) {
+            self.void_lookup.ask(self.source, source, cx);
+            false
+        } else {
+            has_final_keys && retention::expire(state, source, losses, expiring, cx)
+        };
         admin::redrive(&mut self.redrives, &self.draining, state, redriving, cx);
         let is_filling = self.fill_window(cx);
         let has_swept = self.sweep(cx);
@@ -781,6 +803,7 @@ impl SharePartition {
         let state = &self.state;
         let mut status = self.status();
         status.paused_messages = admin::paused_messages(state);
+        status.memberless_idle_ms = self.memberless_at.map(|at| cx.now.monotonic.ms_since(at));
         if !self.is_suspended(cx) && self.draining.stalled_by(state).is_none() {
             let counts = state.window.counts();
             status.ready = admin::ready(state, cx.now.wall.0);

@@ -184,7 +184,7 @@ impl Rekeying {
         rekey(offset, hash, key.as_deref(), failure, state, cx);
         // `oversized` gives up the copy once it is due, but without a key that pauses nothing.
         if is_lost && !hash.is_ordered() && offset < source.log_start {
-            pause_partition(offset..offset + 1, state, cx);
+            pause_partition(offset..offset + 1, 1, state, cx);
         }
         true
     }

@@ -7,15 +7,14 @@ use super::Budget;
 use super::entry::{Entry, KeyHash, Phase, Reason};
 use super::state::{PurgeCursor, State};
 use crate::mutations::{Rule, holds};
+use crate::producer::Voids;
 use crate::share::{ShareContext, SubscriptionKind};
 
 /// Records that the messages below `end` are deleted. The operator has asked for that, so they are not a gap.
-pub(super) fn start(end: u64, state: &mut State, cx: &ShareContext) {
+pub(super) fn start(end: u64, voids: &Voids, state: &mut State, cx: &ShareContext) {
     if cx.subscription.kind == SubscriptionKind::Share && holds(Rule::PurgeApplied) {
-        let frontier = state.progress.frontier;
-        if frontier < end {
-            state.expire(frontier..end);
-            state.progress.frontier = end;
+        if state.progress.frontier < end {
+            state.expire_unread(end, voids);
         }
         // The group may have noticed the deletion before this request.
         state.progress.gap.take_if(|gap| gap.end <= end);

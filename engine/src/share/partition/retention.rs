@@ -1,5 +1,5 @@
 //! Gives up messages that retention or compaction has removed from the source. A leased message never expires, nor does one that
-//! is parked or in a lane.
+//! is parked or in a lane. Markers and aborted or compacted records are not lost, and leave no gap.
 //!
 //! Invariant 1: no later message of an ordered key is delivered after a lost one, until an operator has skipped the *gap*.
 //! The gap pauses only its key if that is listed as paused. Otherwise its keys are unknown, and it pauses the partition,
@@ -51,7 +51,9 @@ pub(super) fn expire(
         } else if cx.subscription.kind == SubscriptionKind::Share
             && let Lookup::Deleted(end) = source.lookup(state.progress.frontier)
         {
-            expire_unread(end, state, cx);
+            let offsets = state.progress.frontier..end;
+            let lost = state.expire_unread(end, &source.voids);
+            pause_partition(offsets, lost, state, cx);
         } else {
             break;
         }
@@ -81,23 +83,24 @@ pub(super) fn give_up(
     if is_reported {
         losses.add(offsets.clone());
     }
-    if is_reported || first < source.log_start {
-        state.expire(offsets.clone());
+    let is_deleted = first < source.log_start;
+    let lost = match (is_reported, is_deleted) {
+        (true, _) => count,
+        // Compaction may have removed the messages before retention passed them.
+        (false, true) => source.voids.messages(offsets.clone()),
+        (false, false) if cx.is_source_compacted() => 0,
+        (false, false) => count,
+    };
+    state.progress.totals.count_skipped(count - lost);
+    if is_reported || is_deleted {
+        state.expire_some(offsets.clone(), lost);
     } else {
-        state.count_missing(count, cx);
+        state.count_expired(lost);
     }
-    if first < source.log_start {
+    if is_deleted && lost > 0 {
         pause_key(key, offsets, timestamp_ms, state, cx);
     }
     state.write(Entry::RunRemoved(first, count as u32));
-}
-
-/// Moves the frontier to `end`, because the source has deleted the offsets before it.
-pub(super) fn expire_unread(end: u64, state: &mut State, cx: &ShareContext) {
-    let offsets = state.progress.frontier..end;
-    state.progress.frontier = end;
-    state.expire(offsets.clone());
-    pause_partition(offsets, state, cx);
 }
 
 /// Whether the deletion of the message at `offset` breaks an order.
@@ -110,9 +113,14 @@ fn is_gap(offset: u64, state: &State, cx: &ShareContext) -> bool {
         && holds(Rule::GapPauses)
 }
 
-/// Records that the messages at `offsets` are lost, and that their keys are unknown.
-pub(super) fn pause_partition(offsets: Range<u64>, state: &mut State, cx: &ShareContext) {
-    if !cx.policy.waits_at_gap || !is_gap(offsets.end - 1, state, cx) {
+/// Records that `lost` messages among `offsets` are lost, and that their keys are unknown.
+pub(super) fn pause_partition(
+    offsets: Range<u64>,
+    lost: u64,
+    state: &mut State,
+    cx: &ShareContext,
+) {
+    if lost == 0 || !cx.policy.waits_at_gap || !is_gap(offsets.end - 1, state, cx) {
         return;
     }
     let gap = state.progress.gap.get_or_insert(Gap {
@@ -122,7 +130,7 @@ pub(super) fn pause_partition(offsets: Range<u64>, state: &mut State, cx: &Share
         since_ms: cx.now.wall.0,
     });
     gap.end = gap.end.max(offsets.end);
-    gap.count = gap.count.saturating_add(offsets.end - offsets.start);
+    gap.count = gap.count.saturating_add(lost);
 }
 
 /// Records that the messages of `key` at `offsets` are lost. There are several only if they are unordered.
@@ -134,19 +142,20 @@ pub(super) fn pause_key(
     cx: &ShareContext,
 ) {
     let offset = offsets.start;
+    let count = offsets.end - offset;
     if !is_gap(offsets.end - 1, state, cx) {
         return;
     }
     if !key.is_ordered() {
         // The messages are lost before a change of the order has reached their row.
         if state.has_weaker_order(cx) {
-            pause_partition(offsets, state, cx);
+            pause_partition(offsets, count, state, cx);
         }
         return;
     }
     let first = state.parked.first_of(key).filter(|first| *first <= offset);
     let Some(blocker) = first.and_then(|first| state.parked.failure(first)) else {
-        return pause_partition(offsets, state, cx);
+        return pause_partition(offsets, count, state, cx);
     };
     let last_lost = Some(Offset(offset));
     let previous = state.parked.last_before(key, offset);

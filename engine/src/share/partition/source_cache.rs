@@ -9,6 +9,7 @@ use core::ops::Range;
 
 use super::source_batch::SourceBatch;
 use super::window::Window;
+use crate::producer::Voids;
 use crate::share::Message;
 
 /// The batches of one read. They share a buffer, and are therefore released together.
@@ -37,6 +38,8 @@ pub(super) struct SourceCache {
     offsets: u64,
     /// The log start offset of the source, as of the latest read.
     pub log_start: u64,
+    /// The deleted offsets that are known to have had no message.
+    pub voids: Voids,
     /// The memory that the latest extent takes for each stored byte, rounded down.
     expansion: usize,
 }

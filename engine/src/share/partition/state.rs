@@ -25,6 +25,7 @@ use super::recent::RecentSettlements;
 use super::window::Window;
 use crate::invariants::Checker;
 use crate::mutations::{Rule, holds};
+use crate::producer::Voids;
 use crate::share::{Message, ShareContext, ShareEffect, ShareSettings};
 
 /// Most copies are uncompressed, and each group has its own, so they can far exceed the published size. A tenant over its
@@ -325,8 +326,25 @@ impl State {
 
     /// Counts messages as expired, and remembers them for traces.
     pub fn expire(&mut self, offsets: Range<u64>) {
-        self.count_expired(offsets.end - offsets.start);
-        self.expired.add(offsets);
+        let count = offsets.end - offsets.start;
+        self.expire_some(offsets, count);
+    }
+
+    /// Like [`Self::expire`], if only `count` of the offsets had a message.
+    pub fn expire_some(&mut self, offsets: Range<u64>, count: u64) {
+        if count > 0 {
+            self.count_expired(count);
+            self.expired.add(offsets);
+        }
+    }
+
+    /// Moves the frontier to `end`, because the source has deleted the offsets before it. Returns the number of lost messages.
+    pub fn expire_unread(&mut self, end: u64, voids: &Voids) -> u64 {
+        let offsets = self.progress.frontier..end;
+        let lost = voids.messages(offsets.clone());
+        self.progress.frontier = end;
+        self.expire_some(offsets, lost);
+        lost
     }
 
     pub fn count_expired(&mut self, count: u64) {
@@ -334,15 +352,6 @@ impl State {
         let totals = &mut self.progress.totals;
         if holds(Rule::ExpiryCounted) {
             totals.expired = totals.expired.saturating_add(count);
-        }
-    }
-
-    /// Counts messages that are missing above the log start. In a compacted topic, that is not a loss.
-    pub fn count_missing(&mut self, count: u64, cx: &ShareContext) {
-        if cx.is_source_compacted() {
-            self.progress.totals.count_skipped(count);
-        } else {
-            self.count_expired(count);
         }
     }
 

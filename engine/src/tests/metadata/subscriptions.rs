@@ -335,8 +335,10 @@ fn group_settings_override_the_topic_and_are_validated() {
     )
     .unwrap();
     assert_eq!(
-        shop.image.group_config(SHOP, "new").start(86_460_507),
-        Some(OffsetQuery::AtOrAfterMs(7))
+        shop.image
+            .group_config(SHOP, "new")
+            .start(86_460_507, FeatureLevel::V0_2),
+        OffsetQuery::AtOrAfterMs(7)
     );
     assert_eq!(shop.subscribe("new", orders), Err(Rejection::InvalidConfig));
     shop.assert_consistent();
@@ -627,4 +629,44 @@ fn error_at_the_limit_of_a_broker_counts_all_new_replicas() {
     let expected =
         "would hold 14 replicas, but its limit is 10 (it keeps 1 more for dead letters); it has 6";
     assert!(error.contains(expected), "{error}");
+}
+
+#[test]
+fn upgrade_changes_the_defaults_only_for_new_share_groups() {
+    let (mut shop, _) = Shop::new();
+    shop.image = Image::new();
+    let former = FeatureRange {
+        max: FeatureLevel::INITIAL,
+        ..FeatureRange::SUPPORTED
+    };
+    let records = start_broker_with_levels(&shop.image, &start(super::BROKER, 1, 2), former);
+    apply_all(&mut shop.image, &records.unwrap());
+    shop.image.apply(&create_tenant("shop").into()).unwrap();
+    let [orders, refunds] = ["orders", "refunds"].map(|name| shop.topic(name, 1));
+    shop.configure("careful", "share.isolation.level=read_committed")
+        .unwrap();
+    for group in ["careful", "existing"] {
+        shop.subscribe(group, orders).unwrap();
+    }
+    let start_of_new = |image: &Image| GroupConfig::default().start(0, image.feature_level());
+    assert_eq!(start_of_new(&shop.image), OffsetQuery::Latest);
+
+    let records = start_broker(&shop.image, &start(super::BROKER, 2, 2)).unwrap();
+    apply_all(&mut shop.image, &records);
+    let level = FeatureLevel::V0_2;
+    apply_all(&mut shop.image, &[MetadataRecord::FeatureLevel { level }]);
+    shop.assert_consistent();
+    assert_eq!(start_of_new(&shop.image), OffsetQuery::Earliest);
+    shop.subscribe("existing", refunds).unwrap();
+    shop.subscribe("new", orders).unwrap();
+    for (group, topic, isolation) in [
+        ("careful", orders, Isolation::ReadCommitted),
+        ("existing", orders, Isolation::ReadUncommitted),
+        ("existing", refunds, Isolation::ReadUncommitted),
+        ("new", orders, Isolation::ReadCommitted),
+    ] {
+        let retry_topic = shop.image.retry_topic(group, topic).unwrap().id;
+        let policy = shop.image.retry_policy(retry_topic).unwrap();
+        assert_eq!(policy.isolation, isolation, "{group}");
+    }
 }

@@ -192,7 +192,7 @@ fn lag(committed: Option<u64>, oldest_unread_ms: Option<u64>) -> PartitionLag {
         empty_until: None,
         stats: Ok(LogStats {
             log_start_offset: Offset(100),
-            deleted_markers: 0,
+            deleted_voids: 0,
             high_watermark: Offset(200),
             log_bytes: 5_000,
             oldest_unread_ms,

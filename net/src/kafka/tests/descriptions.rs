@@ -144,7 +144,7 @@ fn describe_log_dirs_returns_only_requested_logs() {
             remote: None,
             compaction: None,
             last_stable_offset: None,
-            deleted_markers: 0,
+            deleted_voids: 0,
             held: None,
         };
         (id, log)

@@ -36,6 +36,20 @@ structures! {
         topics: Vec<DescribedShareOffsetsTopic> [0..];
         error_code: ErrorCode [0..];
         error_message: Option<WireString> [0..] null [0..];
+        /// A corelog extension, in response to an empty list of topics. It also covers a consumer group.
+        work: Vec<GroupWork> [0..] tag [10000];
+    }
+
+    /// The state of a group in one topic that its offsets do not describe.
+    GroupWork {
+        topic_name: WireString [0..];
+        /// An estimate of those that were neither redriven nor skipped.
+        dead_letters: i64 [0..];
+        leased: i64 [0..];
+        /// The losses at which a key or a partition waits.
+        gaps: i64 [0..];
+        /// Whether the figures omit an unavailable partition.
+        is_incomplete: bool [0..];
     }
 
     /// The offsets of one topic.

@@ -1,5 +1,6 @@
 //! `/v1/groups`: join, heartbeat, leave, list, describe, delete.
 
+pub mod consequences;
 pub mod deletion;
 pub mod fetch;
 pub mod lag;

@@ -4,6 +4,7 @@
 pub mod lag;
 pub mod offsets;
 pub mod settings;
+pub mod work;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -364,7 +365,7 @@ impl Groups<'_> {
         self.call(group, DescribeProgress).await
     }
 
-    /// Deletes a group without members or leases, with its offsets, subscriptions and settings.
+    /// Deletes a group without members or workers, with its offsets, subscriptions and settings.
     pub async fn delete(self, group: &str) -> Result<(), Rejection> {
         self.service.require_group(GroupAccess::Delete, group)?;
         let tenant = self.service.principal().tenant_id;
@@ -384,7 +385,7 @@ impl Groups<'_> {
         for Subscribed { retry_topic, .. } in self.service.subscriptions().of_group(group) {
             self.service
                 .subscriptions()
-                .require_no_leases(retry_topic)
+                .require_no_workers(retry_topic)
                 .await?;
         }
         let remove = || {

@@ -23,7 +23,7 @@ use super::exposition::Labels;
 use super::groups::ShareMetrics;
 use super::selection::{magnitude, select_fairly};
 use crate::fetch::service::ReadPosition;
-use crate::groups::http::lag::combine;
+use crate::groups::http::lag::{Lags, combine, exclude_deleted_voids};
 use crate::groups::service::lag::ShareStatuses;
 use crate::groups::service::offsets::Positions;
 use crate::mesh::CoreReport;
@@ -270,7 +270,9 @@ pub(super) async fn lags_of(
             describe_remote_logs(service, &positions, &mut logs).await;
             let mut missing = BTreeSet::from_iter(positions.keys().map(|id| id.topic));
             missing.retain(|id| service.catalog(|catalog| catalog.topic(*id).is_ok()));
-            for (id, mut series) in topic_series(&positions, &shares, &logs) {
+            let mut lags = combine(&positions, &shares, positions.keys().map(|id| logs[id]));
+            exclude_deleted_voids(service, &mut lags).await;
+            for (id, mut series) in topic_series(lags, &shares) {
                 service.catalog(|catalog| {
                     if !limit.fits(tenant, 1) {
                         return;
@@ -284,12 +286,13 @@ pub(super) async fn lags_of(
                     series.metrics.group.clone_from(&group);
                     series.metrics.topic.clone_from(&topic.name);
                     let unread_bytes = series.cursors.first().map_or(0, |cursor| cursor.bytes);
-                    series.metrics.retention_percent =
-                        percent(unread_bytes, topic.settings.retention_bytes);
+                    // The limits do not apply to a topic that is only compacted.
+                    let retention = topic.settings.retention();
+                    series.metrics.retention_percent = percent(unread_bytes, retention.bytes);
                     if service.lag().retention_waits(topic, &group) && !series.is_copied {
                         series.add_held(topic.settings.mirror_source().is_some());
                     } else {
-                        series.retention_ms = topic.settings.retention_ms;
+                        series.retention_ms = retention.ms;
                     }
                     series.cursors.truncate(AGE_LOOKUPS_MAX + spare_cursors);
                     series.cursors.shrink_to_fit();
@@ -358,16 +361,8 @@ async fn describe_remote_logs(service: &Service, positions: &Positions, logs: &m
 }
 
 /// Returns the series of each topic whose partitions are all available.
-fn topic_series(
-    positions: &Positions,
-    shares: &ShareStatuses,
-    logs: &Logs,
-) -> Vec<(TopicId, Series)> {
-    let lags = Vec::from_iter(combine(
-        positions,
-        shares,
-        positions.keys().map(|id| logs[id]),
-    ));
+fn topic_series(lags: Lags, shares: &ShareStatuses) -> Vec<(TopicId, Series)> {
+    let lags = Vec::from_iter(lags);
     let topics = lags
         .chunk_by(|(left, _), (right, _)| left.topic == right.topic)
         .filter_map(|lags| {
@@ -445,7 +440,7 @@ mod tests {
                 remote: None,
                 compaction: None,
                 last_stable_offset: None,
-                deleted_markers: 0,
+                deleted_voids: 0,
                 held: None,
             })
         };
@@ -467,8 +462,9 @@ mod tests {
             (partition(3, 0), Some(Offset(12))),
             (partition(3, 1), None),
         ]);
+        let shares = ShareStatuses::new();
         let lags = BTreeMap::from_iter(
-            topic_series(&positions, &ShareStatuses::new(), &ranges)
+            topic_series(combine(&positions, &shares, ranges.into_values()), &shares)
                 .iter()
                 .map(|(id, series)| (*id, series.metrics.records)),
         );

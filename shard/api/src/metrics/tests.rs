@@ -131,7 +131,7 @@ fn snapshot() -> Snapshot {
         remote: None,
         compaction: None,
         last_stable_offset: None,
-        deleted_markers: 0,
+        deleted_voids: 0,
         held: None,
     };
     let tenant = || ("tenant", String::from("t"));

@@ -78,7 +78,7 @@ pub(crate) async fn fetch_leased(
     let from = match request.from {
         Some(FetchFrom::Earliest) => Start::At(OffsetQuery::Earliest),
         Some(FetchFrom::Latest) => Start::At(OffsetQuery::Latest),
-        None => Start::ConfiguredOr(OffsetQuery::Earliest),
+        None => Start::ConfiguredOrEarliest,
     };
     let mut sources = BTreeMap::new();
     let mut retry_topics = BTreeMap::new();

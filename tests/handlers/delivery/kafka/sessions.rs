@@ -181,6 +181,8 @@ fn gap_for_a_real_record_releases_it() {
 fn heartbeat_fixes_the_start_offset_and_checks_the_group_type() {
     let fixture = Fixture::standalone();
     let [mut member, _] = members(&fixture, "jobs", "none");
+    let latest = json!({ "settings": { "share.auto.offset.reset": "latest" } });
+    fixture.call("PATCH", "/v1/groups/jobs/settings", &latest);
     member.join();
     member.publish(1);
     assert_eq!(member.acquire(1), [(2, 1)]);

@@ -82,7 +82,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
             Acls(&[("group", "alter_configs")]),
             json!({ "settings": { "corelog.retry.max.attempts": "7" } }),
         ),
-        "delete_group" => (Acls(&[("group", "delete")]), Null),
+        "delete_group" | "preview_group_deletion" => (Acls(&[("group", "delete")]), Null),
         "fetch" => (
             Acls(&[("topic", "read"), ("group", "describe")]),
             json!({ "topic": "orders" }),

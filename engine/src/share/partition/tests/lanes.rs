@@ -123,7 +123,7 @@ fn purge_removes_undelivered_messages_and_is_not_a_gap() {
         world.sleep(1_000);
         let returned = world.fetch(1);
         world.source.start = 7;
-        world.handle(ShareAction::Purge(Offset(7))).unwrap();
+        world.handle(ShareAction::Purge(Offset(7), None)).unwrap();
         world.settle(&returned, Outcome::Return);
         world.sleep(60_000);
         assert_eq!(world.drain(Outcome::Ack), [0, 7], "{contract:?}");

@@ -136,7 +136,7 @@ impl Workload {
                     .min(world.source.end - world.source.start)
             }
             64 if self.has_retention && rng.one_in(4) => {
-                let purge = ShareAction::Purge(Offset(world.source.start));
+                let purge = ShareAction::Purge(Offset(world.source.start), None);
                 world.handle(purge).unwrap();
             }
             62 => world.is_congested = rng.one_in(4),

@@ -433,6 +433,7 @@ impl World {
             }
             // The test passes it to the retry log of another partition.
             ShareCall::Share(..) => None,
+            ShareCall::FindVoids(_) => Some(Ok(CallResponse::Voids(Default::default()))),
             ShareCall::DescribePartition => {
                 Some(Ok(CallResponse::Partition(PartitionDescription {
                     leader_epoch: Default::default(),
@@ -442,7 +443,7 @@ impl World {
                     log_bytes: 0,
                     remote: None,
                     last_stable_offset: None,
-                    deleted_markers: 0,
+                    deleted_voids: 0,
                     held: None,
                     compaction: None,
                 })))

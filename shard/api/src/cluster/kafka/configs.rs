@@ -71,9 +71,9 @@ fn describe_resource(
         RESOURCE_GROUP => match call
             .service
             .group_settings()
-            .explicit(&resource.resource_name)
+            .describe(&resource.resource_name)
         {
-            Ok(config) => Ok(group_configs(resource, &config, detail)),
+            Ok(settings) => Ok(group_configs(resource, settings, detail)),
             Err(rejection) => Err(rejection.into()),
         },
         RESOURCE_BROKER => describe_broker(call, resource, detail),

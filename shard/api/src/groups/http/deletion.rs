@@ -22,6 +22,7 @@ use corelog_runtime::tenants::consume_budget;
 use corelog_tuning::quantity::Unit;
 
 use super::lag::{combine, retained_bytes};
+use crate::groups::service::work::Work;
 use crate::http::context::RequestContext;
 use crate::service::Service;
 
@@ -179,6 +180,9 @@ pub(crate) async fn preview_deletion(
     if !prefixes.is_empty() && !extent.spares_unfinished() {
         let owner = service.viewing(Some(&tenant))?;
         add_groups(&owner, &name, &prefixes, &mut preview).await;
+        if matches!(extent, Extent::Topic) {
+            add_orphaned(&owner, id, &mut preview).await;
+        }
         add_dead_letters(&owner, &name, &mut preview).await;
     }
     preview.warning = describe_loss(topic, &extent, &preview);
@@ -188,7 +192,7 @@ pub(crate) async fn preview_deletion(
 /// `None` if nothing would be deleted.
 fn describe_loss(topic: &str, extent: &Extent, preview: &DeletionPreview) -> Option<String> {
     let unavailable = preview.unavailable_partitions;
-    if preview.messages == 0 && unavailable == 0 {
+    if preview.messages == 0 && unavailable == 0 && preview.orphaned.is_empty() {
         return None;
     }
     let mut text = format!(
@@ -215,8 +219,18 @@ fn describe_loss(topic: &str, extent: &Extent, preview: &DeletionPreview) -> Opt
             owner.group
         );
     }
-    let unnamed = preview.groups.len().saturating_sub(NAMED_GROUPS_MAX)
-        + preview.unredriven.len().saturating_sub(NAMED_GROUPS_MAX);
+    for owner in preview.orphaned.iter().take(NAMED_GROUPS_MAX) {
+        text += &format!(
+            "; group {:.80} has {} from it, which can then no longer be redriven",
+            owner.group,
+            counted(owner.messages, "dead letter")
+        );
+    }
+    let lists = [&preview.groups, &preview.unredriven, &preview.orphaned];
+    let unnamed: usize = lists
+        .iter()
+        .map(|list| list.len().saturating_sub(NAMED_GROUPS_MAX))
+        .sum();
     if unnamed > 0 {
         text += &format!("; the same holds for {}", counted(unnamed, "more group"));
     }
@@ -227,7 +241,7 @@ fn describe_loss(topic: &str, extent: &Extent, preview: &DeletionPreview) -> Opt
         text += "; retention waits for the messages that groups have not finished";
     } else if preview.has_unknown_groups {
         text += "; not all groups could be checked";
-    } else if preview.groups.is_empty() && preview.unredriven.is_empty() && unavailable == 0 {
+    } else if lists.iter().all(|list| list.is_empty()) && unavailable == 0 {
         text += "; no group has any of them left to process";
     }
     if let Extent::Beyond { age_ms, bytes, .. } = extent
@@ -294,7 +308,9 @@ async fn measure(
             preview.messages += length(&prefix);
             preview.bytes += scale(retained_bytes(&log), length(&prefix), length(&log));
         }
-        let may_have_copies = matches!(extent, Extent::Topic) && log.high_watermark > Offset::ZERO;
+        // Unlike retention, a purge also removes the copies that share groups keep of messages below the log start.
+        let removes_copies = matches!(extent, Extent::Topic | Extent::Below(_));
+        let may_have_copies = removes_copies && prefix.high_watermark > Offset::ZERO;
         if length(&prefix) > 0 || may_have_copies {
             prefixes.insert(id, prefix);
         }
@@ -384,6 +400,25 @@ async fn add_dead_letters(service: &Service, topic: &str, preview: &mut Deletion
     preview
         .unredriven
         .sort_by_key(|group| Reverse(group.messages));
+}
+
+/// Adds the groups that have dead letters from the source `topic`.
+async fn add_orphaned(service: &Service, topic: TopicId, preview: &mut DeletionPreview) {
+    let groups = service.subscriptions().groups_of(topic);
+    preview.has_unknown_groups |= groups.len() > GROUPS_MAX;
+    for group in groups.into_iter().take(GROUPS_MAX) {
+        let tenant = service.viewed_tenant_id();
+        let mut logs = service.lag().share_statuses(tenant, &group).await;
+        logs.retain(|id, _| id.topic == topic);
+        let work = Work::total(&service.lag().work(&group, &logs).await);
+        preview.has_unknown_groups |= work.is_incomplete;
+        let messages = work.dead_letters;
+        if messages > 0 {
+            preview
+                .orphaned
+                .push(UnprocessedMessages { group, messages });
+        }
+    }
 }
 
 /// The lag of the group if the partitions ended with their prefixes.

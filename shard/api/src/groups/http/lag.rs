@@ -79,6 +79,7 @@ pub(crate) async fn partition_lags(
     let mut lags = combine(&offsets, &shares, logs);
     skip_to_starts(&mut lags, progress);
     skip_empty_offsets(service, group, &mut lags).await;
+    exclude_deleted_voids(service, &mut lags).await;
     let net_rate = net_rate(service, group, &lags).await;
     let mut timestamps = oldest_unread_timestamps(context, &lags).await;
     let mut named = Vec::with_capacity(lags.len());
@@ -135,7 +136,7 @@ pub(crate) fn combine(
                 empty_until: None,
                 stats: log.map(|log| LogStats {
                     log_start_offset: log.log_start_offset,
-                    deleted_markers: log.deleted_markers,
+                    deleted_voids: log.deleted_voids,
                     high_watermark: log.high_watermark,
                     log_bytes: retained_bytes(&log),
                     oldest_unread_ms: None,
@@ -144,6 +145,43 @@ pub(crate) fn combine(
             (*id, lag)
         });
     lags.collect()
+}
+
+/// Like [`combine`], except that it describes the logs, and that the lag of a group with nothing to receive is zero.
+pub(super) async fn combine_exactly(
+    service: &Service,
+    group: &str,
+    positions: &Positions,
+    shares: &ShareStatuses,
+) -> Lags {
+    let logs = service.partitions().describe(positions.keys()).await;
+    let mut lags = combine(positions, shares, logs);
+    skip_empty_offsets(service, group, &mut lags).await;
+    lags
+}
+
+/// Excludes the markers and the aborted or compacted records from the losses of a consumer group. The description of a log has
+/// only those directly below its start. A share group counts its own losses.
+pub(crate) async fn exclude_deleted_voids(service: &Service, lags: &mut Lags) {
+    let mut ends = Vec::new();
+    let mut losses = Vec::new();
+    for (id, lag) in lags {
+        consume_budget().await;
+        let has_loss = lag.stats.is_ok_and(|stats| lag.expired_records(&stats) > 0);
+        if let (true, None, Some(committed), Ok(stats)) =
+            (has_loss, &lag.share, lag.committed, &mut lag.stats)
+        {
+            ends.push((*id, stats.log_start_offset));
+            losses.push((committed, stats));
+        }
+    }
+    let found = service.partitions().voids(&ends).await;
+    for ((committed, stats), voids) in losses.into_iter().zip(found) {
+        if let Some(voids) = voids {
+            let count = voids.count(committed..stats.log_start_offset);
+            stats.deleted_voids = stats.deleted_voids.max(count);
+        }
+    }
 }
 
 /// Excludes the records that the members have skipped by starting at the latest offset.

@@ -19,6 +19,7 @@ use corelog_net::http::reset::{
 use corelog_net::http::{HttpResponse, Problem, RetainedRange};
 use corelog_runtime::tenants::{collect_yielding, consume_budget};
 
+use super::consequences;
 use super::deletion::{Prefixes, count_unprocessed};
 use crate::http::context::{RequestContext, entry_work, offload_if_large};
 use crate::share;
@@ -145,13 +146,22 @@ pub(crate) async fn reset_offsets(
         offset: offset.get(),
     };
     let offsets: Vec<ResetOffset> = targets.iter().map(to_reset_offset).collect();
-    let skipped = if request.dry_run {
+    let (skipped, consequences) = if request.dry_run {
+        let service = &context.service;
         let prefixes = passed_prefixes(&targets, &log_state);
-        Some(count_unprocessed(&context.service, group, &prefixes).await?)
+        let skipped = count_unprocessed(service, group, &prefixes).await?;
+        let text = consequences::of_reset(service, (group, &request.topic), &targets, skipped);
+        (Some(skipped), text.await)
     } else {
-        None
+        (None, None)
     };
-    Ok(reset_response(&request, &offsets, skipped, warnings))
+    Ok(reset_response(
+        &request,
+        &offsets,
+        skipped,
+        consequences,
+        warnings,
+    ))
 }
 
 /// The part of each log below its target.

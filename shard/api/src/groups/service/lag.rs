@@ -59,7 +59,7 @@ pub struct RetryLogStatus {
 /// The inputs of a group's lag.
 #[derive(Clone, Copy)]
 pub struct Lag<'a> {
-    service: &'a Service,
+    pub(super) service: &'a Service,
 }
 
 impl Service {

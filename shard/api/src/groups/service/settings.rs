@@ -3,7 +3,9 @@
 use corelog_engine::controller;
 use corelog_engine::ids::TopicId;
 use corelog_engine::metadata::topic_name::check_topic_name;
-use corelog_engine::metadata::{GroupConfig, GroupConfigChange, GroupSetting, GroupType, Setting};
+use corelog_engine::metadata::{
+    GroupConfig, GroupConfigChange, GroupSetting, GroupType, Image, Setting, SettingDescription,
+};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_runtime::tenants::{consume_budget, retain_yielding};
@@ -30,6 +32,12 @@ impl GroupSettings<'_> {
         self.service
             .require_group(GroupAccess::DescribeConfigs, group)?;
         Ok(self.with_config(group, GroupConfig::clone))
+    }
+
+    /// All settings of a group, including the defaults.
+    pub fn describe(self, group: &str) -> Result<Vec<SettingDescription>, Rejection> {
+        let level = self.service.shard.image(Image::feature_level);
+        Ok(self.explicit(group)?.describe(level))
     }
 
     /// The group's lease duration for clients that do not choose one.

@@ -14,6 +14,7 @@ pub(super) use crate::dead_letters::http::*;
 pub(super) use crate::fetch::http::messages::*;
 pub(super) use crate::fetch::http::search::*;
 pub(super) use crate::fetch::http::*;
+pub(super) use crate::groups::http::consequences::*;
 pub(super) use crate::groups::http::deletion::*;
 pub(super) use crate::groups::http::fetch::*;
 pub(super) use crate::groups::http::offsets::*;

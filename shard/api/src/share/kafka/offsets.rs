@@ -19,7 +19,8 @@ use corelog_wire::{
     AlteredShareOffsetsPartition, AlteredShareOffsetsTopic, DeleteShareGroupOffsetsRequest,
     DeleteShareGroupOffsetsResponse, DeletedShareOffsetsTopic, DescribeShareGroupOffsetsRequest,
     DescribeShareGroupOffsetsResponse, DescribeShareOffsetsGroup, DescribeShareOffsetsTopic,
-    DescribedShareOffsetsGroup, DescribedShareOffsetsPartition, DescribedShareOffsetsTopic, Uuid,
+    DescribedShareOffsetsGroup, DescribedShareOffsetsPartition, DescribedShareOffsetsTopic,
+    GroupWork, Uuid,
 };
 
 use crate::fetch::service::ReadPosition;
@@ -43,6 +44,11 @@ pub(crate) async fn describe(
             ..Default::default()
         };
         match requested_topics(&service, group) {
+            Ok(_) if group.topics.as_ref().is_some_and(Vec::is_empty) => {
+                for work in describe_work(&service, &group.group_id).await {
+                    entry.work.push(call.reserve_for(work).await);
+                }
+            }
             Ok(topics) => {
                 let shadowed = shadowed_topics(&service, &group.group_id);
                 for topic in topics {
@@ -57,6 +63,22 @@ pub(crate) async fn describe(
         response.groups.push(entry);
     }
     response
+}
+
+/// What a switchover must know beyond the offsets of a group.
+async fn describe_work(service: &Service, group: &str) -> Vec<GroupWork> {
+    let tenant = service.viewed_tenant_id();
+    let logs = service.lag().share_statuses(tenant, group).await;
+    let to_wire = |count: u64| i64::try_from(count).unwrap_or(i64::MAX);
+    let topics = service.lag().work(group, &logs).await.into_iter();
+    let entries = topics.map(|(topic, work)| GroupWork {
+        topic_name: topic.into(),
+        dead_letters: to_wire(work.dead_letters),
+        leased: to_wire(work.leased),
+        gaps: to_wire(work.gaps),
+        is_incomplete: work.is_incomplete,
+    });
+    entries.collect()
 }
 
 fn requested_topics(
@@ -122,7 +144,7 @@ async fn describe_topic(
         .await;
     let sources = service.partitions().describe(logs.keys()).await;
     let is_shadow = logs.keys().any(|source| shadowed.contains(&source.topic));
-    // Only this contract lets a skipped message follow an unfinished one.
+    // Only under this contract can a moved key be finished while earlier messages of its source are not.
     let passes_keys = logs.keys().next().is_some_and(|source| {
         service.catalog(|catalog| {
             let topic = catalog.topic(source.topic);
@@ -134,7 +156,7 @@ async fn describe_topic(
         .next()
         .is_some_and(|source| service.subscriptions().has_cutovers(source.topic));
     let may_repeat_skipped =
-        passes_keys && !is_shadow && may_repeat_skipped(statuses.iter().flatten(), has_cutovers);
+        !is_shadow && may_repeat_skipped(statuses.iter().flatten(), passes_keys && has_cutovers);
     let mut states: BTreeMap<_, _> = logs.keys().zip(statuses.into_iter().zip(sources)).collect();
     let mut positions = Vec::new();
     for (&&partition, state) in &mut states {
@@ -213,16 +235,19 @@ fn has_parked_messages(status: &ShareStatus) -> bool {
 /// Whether a mirror's copy of a group, which has only the start offsets of its partitions, may deliver a skipped message.
 fn may_repeat_skipped<'a>(
     mut statuses: impl Iterator<Item = &'a ShareStatus> + Clone,
-    has_cutovers: bool,
+    rewinds_added_partitions: bool,
 ) -> bool {
-    if has_cutovers {
-        // The copy may return to the start of an added partition, which also undoes a reset.
-        statuses.clone().any(|status| status.totals.skipped > 0) && statuses.any(may_be_overtaken)
-    } else {
-        statuses.any(|status| {
-            status.totals.may_have_skipped_from(status.start_offset) && may_be_overtaken(status)
+    // The return to the start of an added partition also undoes a reset.
+    let undoes_skips = rewinds_added_partitions
+        && statuses.clone().any(|status| status.totals.skipped > 0)
+        && statuses.clone().any(may_be_overtaken);
+    undoes_skips
+        || statuses.any(|status| {
+            let totals = &status.totals;
+            // A delayed message can be canceled before the group has read it.
+            totals.may_have_skipped_from(status.read_offset)
+                || (totals.may_have_skipped_from(status.start_offset) && may_be_overtaken(status))
         })
-    }
 }
 
 /// Whether messages after the oldest unfinished one may be finished, here or in an added partition.

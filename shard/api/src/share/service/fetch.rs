@@ -241,6 +241,23 @@ impl Drop for PendingFetch {
     }
 }
 
+/// What the retry logs learn about the sender of a fetch, also from a probe.
+#[derive(Clone, Copy)]
+struct Client {
+    worker: Option<WorkerId>,
+    is_memberless: bool,
+}
+
+impl Client {
+    /// Only a member has a share session.
+    fn new(worker: Option<WorkerId>, lease: Option<LeaseRequest>) -> Self {
+        Self {
+            worker,
+            is_memberless: lease.is_some_and(|lease| lease.session.is_none()),
+        }
+    }
+}
+
 /// The logs that one core leads, in the order in which they are served.
 struct CoreLogs {
     owner: Owner,
@@ -456,7 +473,8 @@ impl ShareFetcher<'_> {
             logs: core.logs.clone(),
             lease: direct,
         });
-        let mut responses = self.exchange(requests.collect(), worker, wait_until).await;
+        let client = Client::new(worker, lease);
+        let mut responses = self.exchange(requests.collect(), client, wait_until).await;
         let mut merged = Leases::hold(self.service, Vec::new());
         let (Some(lease), None) = (lease, direct) else {
             merged
@@ -475,7 +493,7 @@ impl ShareFetcher<'_> {
         let was_available = !requests.is_empty();
         let is_isolated = |leases: &Leases| leases.results().any(|leased| leased.is_isolated);
         for mut leases in self
-            .exchange(requests, worker, self.service.shard.now().monotonic)
+            .exchange(requests, client, self.service.shard.now().monotonic)
             .await
         {
             errors.extend(leases.take_errors());
@@ -508,7 +526,8 @@ impl ShareFetcher<'_> {
             logs: core.logs.clone(),
             lease: Some(lease),
         };
-        let exchange = self.exchange(vec![request], worker, shard.now().monotonic);
+        let client = Client::new(worker, Some(lease));
+        let exchange = self.exchange(vec![request], client, shard.now().monotonic);
         let leases = timeout(OVERDUE_TIMEOUT, exchange).await?.pop();
         leases.filter(Leases::has_messages)
     }
@@ -518,7 +537,7 @@ impl ShareFetcher<'_> {
     async fn exchange(
         self,
         requests: Vec<CoreFetch>,
-        worker: Option<WorkerId>,
+        client: Client,
         wait_until: Monotonic,
     ) -> Vec<Leases> {
         let routes = Vec::from_iter(
@@ -539,8 +558,9 @@ impl ShareFetcher<'_> {
                     logs,
                     lease,
                     wait_until,
-                    worker,
+                    worker: client.worker,
                     is_watch: false,
+                    is_memberless: client.is_memberless,
                 },
                 watch: watch.flatten(),
                 is_skipped: false,
@@ -622,6 +642,7 @@ impl ShareFetcher<'_> {
                 // Without a worker, it reports the messages that any worker could lease.
                 worker: None,
                 is_watch: true,
+                is_memberless: false,
             };
             self.send(owner, watch)
         });

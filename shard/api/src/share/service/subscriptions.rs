@@ -8,17 +8,22 @@
 //! 2. Of concurrent requests for one subscription, the first that commits determines the start offsets.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use corelog_engine::controller::{self, SubscriptionRequest, TopicDefaults};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{Image, OffsetQuery, Topic};
+use corelog_engine::metadata::{FeatureLevel, Image, OffsetQuery, Topic};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{ClaimShareGroup, FindOffset};
 use corelog_engine::share::SubscriptionKind;
-use corelog_engine::tenant::{GroupAccess, TopicAccess};
+use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
+use corelog_runtime::sleep;
 
 use crate::randomness::random_id;
 use crate::service::{Routing, Service};
+
+/// A subscription is removed only after no HTTP worker has fetched or waited for this long, in milliseconds.
+const WORKER_SILENCE_MS: u64 = 3_000;
 
 /// A group's subscription to a topic.
 #[derive(Clone, Copy, Debug)]
@@ -47,14 +52,15 @@ pub struct RetryLog {
 pub enum Start {
     /// At the position that the client has chosen.
     At(OffsetQuery),
-    /// At the group's `share.auto.offset.reset`, or at this position if the group does not set it.
-    ConfiguredOr(OffsetQuery),
+    /// At the group's `share.auto.offset.reset`.
+    Configured,
+    /// The same, except that the default is the earliest message at every feature level, as it is over HTTP.
+    ConfiguredOrEarliest,
 }
 
 impl From<Option<OffsetQuery>> for Start {
-    /// Without a position or a setting, a group starts at the end, as in Kafka.
     fn from(chosen: Option<OffsetQuery>) -> Self {
-        chosen.map_or(Self::ConfiguredOr(OffsetQuery::Latest), Self::At)
+        chosen.map_or(Self::Configured, Self::At)
     }
 }
 
@@ -98,7 +104,7 @@ impl Subscriptions<'_> {
         match self.find(group, source, kind)? {
             Some(retry_topic) => Ok(retry_topic),
             None => {
-                self.create(group, source, kind, Start::from(None), offsets)
+                self.create(group, source, kind, Start::Configured, offsets)
                     .await
             }
         }
@@ -137,13 +143,14 @@ impl Subscriptions<'_> {
             checked.map_err(|error| error.for_group(group))?;
         }
         let now_ms = self.service.shard.now().wall.0;
+        let configured = |level| {
+            let settings = self.service.group_settings();
+            settings.with_config(group, |config| config.start(now_ms, level))
+        };
         let from = match from {
             Start::At(chosen) => chosen,
-            Start::ConfiguredOr(default) => self
-                .service
-                .group_settings()
-                .with_config(group, |config| config.start(now_ms))
-                .unwrap_or(default),
+            Start::Configured => configured(self.service.shard.image(Image::feature_level)),
+            Start::ConfiguredOrEarliest => configured(FeatureLevel::V0_2),
         };
         let mut start_offsets = match kind {
             SubscriptionKind::Share => cluster.subscriptions().start_offsets(source, from).await?,
@@ -236,6 +243,20 @@ impl Subscriptions<'_> {
         Ok(found)
     }
 
+    /// The groups that subscribe to `source`, and that the principal may describe.
+    pub fn groups_of(self, source: TopicId) -> Vec<String> {
+        let group = |topic: &Topic| Some(topic.subscription.as_ref()?.group.clone());
+        let service = self.service;
+        let mut groups = service
+            .shard
+            .image(|image| Vec::from_iter(image.retry_topics_on(source).filter_map(group)));
+        groups.retain(|group| {
+            service.permits_topic(TopicAccess::Describe, source)
+                && service.permits(Action::Group(GroupAccess::Describe, group))
+        });
+        groups
+    }
+
     /// Like [`Self::list`], without authorization.
     pub(crate) fn of_group(self, group: &str) -> Vec<Subscribed> {
         let entry = |topic: &Topic| {
@@ -310,7 +331,7 @@ impl Subscriptions<'_> {
         self.service.require_group(GroupAccess::Delete, group)?;
         self.service.authorize_topic(TopicAccess::Read, source)?;
         if let Some(retry_topic) = self.retry_topic(group, source) {
-            self.require_no_leases(retry_topic).await?;
+            self.require_no_workers(retry_topic).await?;
         }
         let resource = format!("topic {}, group {group}", self.service.audit_name(source));
         let group = group.to_owned();
@@ -329,18 +350,30 @@ impl Subscriptions<'_> {
             .image(|image| image.slot_map(source).is_some_and(|map| map.epoch() > 0))
     }
 
-    /// HTTP workers are not members, so only their leases show that they are running. An unavailable
-    /// retry log is ignored, so that a damaged subscription can be removed.
-    pub(crate) async fn require_no_leases(self, retry_topic: TopicId) -> Result<(), Rejection> {
-        let statuses = self
-            .service
-            .share_groups()
-            .statuses_as_broker(retry_topic)
-            .await;
-        if statuses.iter().flatten().any(|status| status.leased > 0) {
-            Err(Rejection::NonEmptyGroup)
-        } else {
-            Ok(())
+    /// HTTP workers are not members, so only their leases and fetches show that they are running. After a deletion, such a worker
+    /// would subscribe again and repeat all retained messages. An unavailable retry log is ignored, so that a damaged subscription
+    /// can be removed.
+    pub(crate) async fn require_no_workers(self, retry_topic: TopicId) -> Result<(), Rejection> {
+        // A worker that has just fetched may have stopped since, which shows only once it has not fetched again.
+        let missing_ms = self.missing_silence_ms(retry_topic).await?;
+        if missing_ms > 0 {
+            sleep(Duration::from_millis(missing_ms + WORKER_SILENCE_MS / 10)).await;
+            if self.missing_silence_ms(retry_topic).await? > 0 {
+                return Err(Rejection::NonEmptyGroup);
+            }
         }
+        Ok(())
+    }
+
+    /// How much longer no HTTP worker may fetch until [`WORKER_SILENCE_MS`] have passed. Fails if a message is leased.
+    async fn missing_silence_ms(self, retry_topic: TopicId) -> Result<u64, Rejection> {
+        let shares = self.service.share_groups();
+        let statuses = shares.statuses_as_broker(retry_topic).await;
+        let known = || statuses.iter().flatten();
+        if known().any(|status| status.leased > 0) {
+            return Err(Rejection::NonEmptyGroup);
+        }
+        let idle_ms = known().filter_map(|status| status.memberless_idle_ms).min();
+        Ok(idle_ms.map_or(0, |idle_ms| WORKER_SILENCE_MS.saturating_sub(idle_ms)))
     }
 }

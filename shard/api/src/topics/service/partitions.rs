@@ -2,9 +2,11 @@
 
 use corelog_engine::catalog::{TopicRef, resolve_partition};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::metadata::{FeatureLevel, Image};
 use corelog_engine::operation::{DescribePartition, PartitionOperation, ToLeader};
 use corelog_engine::partition::hold::Obstacle;
-use corelog_engine::partition::query::DescribeObstacle;
+use corelog_engine::partition::query::{DescribeObstacle, FindVoids};
+use corelog_engine::producer::Voids;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{PartitionDescription, Request, Response};
 use corelog_engine::share::ShareAction;
@@ -149,6 +151,19 @@ impl Partitions<'_> {
         self.call_each(operations).await
     }
 
+    /// For each partition, the offsets without a message below the given one. None are known if its leader is unavailable, or
+    /// until the upgrade from version 0.1.0 is finalized.
+    pub async fn voids(self, ends: &[(PartitionId, Offset)]) -> Vec<Option<Voids>> {
+        if self.service.shard.image(Image::feature_level) < FeatureLevel::V0_2 {
+            return vec![None; ends.len()];
+        }
+        let queries = ends
+            .iter()
+            .map(|&(id, end)| Ok(ToLeader(id, FindVoids(end))));
+        let results = self.call_each(queries).await;
+        results.into_iter().map(Result::ok).collect()
+    }
+
     /// Waits a limited time for the partitions to have leaders. A batch cannot be retried after a
     /// leader change, because its outcome is unknown, so this precedes [`Produce::submit`].
     pub async fn wait_for_leaders(
@@ -174,7 +189,12 @@ async fn purge_share_groups(
     let logs = service
         .shard
         .image(|image| Vec::from_iter(image.share_logs_of(source)));
-    let purge = |log| service.send_as_broker(log, Request::Share(log, ShareAction::Purge(end)));
+    if logs.is_empty() {
+        return Ok(());
+    }
+    let voids = service.partitions().voids(&[(source, end)]).await.pop();
+    let action = ShareAction::Purge(end, voids.flatten());
+    let purge = |log| service.send_as_broker(log, Request::Share(log, action.clone()));
     for result in fan_out(IN_FLIGHT_REQUESTS_MAX, logs, purge).await {
         match result {
             // The group was deleted meanwhile.

@@ -75,7 +75,7 @@ impl World {
             && is_faulty
             && self.rng.one_in(10)
         {
-            let purge = ShareAction::Purge(Offset(end));
+            let purge = ShareAction::Purge(Offset(end), None);
             self.send_action(client, (log, route), purge, Purpose::Purge(end));
         } else if group != SHADOW_GROUP
             && !self.shares.is_draining
@@ -223,8 +223,8 @@ impl World {
             let topic = SHARED_DEAD_LETTER_TOPIC.into();
             self.configure_group(group, "corelog.dead_letter.topic", topic);
         }
-        if self.plan.delivery.committed_readers.contains(&group) {
-            self.configure_group(group, "share.isolation.level", "read_committed".into());
+        if !self.plan.delivery.committed_readers.contains(&group) {
+            self.configure_group(group, "share.isolation.level", "read_uncommitted".into());
         }
         let sources = self.source_partitions();
         let is_shadow = group == SHADOW_GROUP;

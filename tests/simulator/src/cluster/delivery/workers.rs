@@ -221,6 +221,7 @@ impl World {
             // The broker's clock is added on arrival.
             wait_until: Monotonic(self.rng.pick(&[0, 200_000, 1_000_000])),
             is_watch: false,
+            is_memberless: false,
         });
         let id = self.send_share_request(client, (log, route), request, Purpose::Fetch(lease));
         self.worker(client).pending = Some(id);

@@ -310,6 +310,7 @@ impl Queue {
             worker,
             wait_until: Monotonic(500_000),
             is_watch: false,
+            is_memberless: false,
         });
         let Some(Response::ShareFetched(parts)) = world.ask(self.log, fetch)? else {
             return world
@@ -617,7 +618,7 @@ fn deletion_behind_retry(world: &mut World, variant: u64) -> CheckResult {
     queue.delete_records(world, 5)?;
     let is_purged = variant == 2;
     if is_purged {
-        queue.act(world, ShareAction::Purge(Offset(5)))?;
+        queue.act(world, ShareAction::Purge(Offset(5), None))?;
     }
     restart(world)?;
     world.report_disk_level(BrokerId(1), DiskLevel::Normal)?;
