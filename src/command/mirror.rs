@@ -10,10 +10,11 @@ use corelog_cli::shell;
 use corelog_client::tokio::Client;
 use corelog_mirror::promotion::{self, FailbackState, Promotion};
 use corelog_mirror::{
-    Accepted, Cluster, Mirror, MirrorError, SameCluster, Scope, Selection, status,
+    Accepted, Cluster, Mirror, MirrorError, SameCluster, Scope, Selection, status, stranded,
 };
 use serde_json::json;
 
+use super::confirmation::Confirmation;
 use super::{Bootstrap, canary};
 use crate::failure::Failure;
 use crate::output::Output;
@@ -118,9 +119,11 @@ pub struct SwitchoverArguments {
     /// Give up the records that the target has deleted and the source still retains.
     #[arg(long)]
     accept_deleted: bool,
-    /// Switch over although a share group may receive messages again that it has skipped.
+    /// Switch over although a share group may receive messages again that it has skipped or canceled.
     #[arg(long)]
     accept_repeats: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
     #[command(flatten)]
     timeout: Timeout,
 }
@@ -335,7 +338,15 @@ fn print_offsets(promotions: &[Promotion], field: &str, output: &Output) -> Resu
 async fn switchover(arguments: &SwitchoverArguments, output: &Output) -> Result<(), Failure> {
     let link = &arguments.link;
     let mirror = link.connect(&arguments.exclusions, output).await?;
+    let found = stranded::describe(&mirror).await.map_err(mirror_failure);
+    // Without a question, the user has accepted nothing, unless by --yes.
+    let mut is_confirmed = true;
+    arguments.confirmation.ask(|| {
+        is_confirmed = matches!(found, Ok(Some(_)));
+        found
+    })?;
     let accepted = Accepted {
+        stranded: is_confirmed,
         deleted: arguments.accept_deleted,
         repeats: arguments.accept_repeats,
     };

@@ -353,7 +353,7 @@ fn switchover_repeats_the_messages_of_a_moved_key_in_order() {
 
     let _mirror = start(&east, &west);
     wait_until_copied(&east, &west);
-    succeed("switchover t", Some(&east), &west);
+    succeed("switchover t --yes", Some(&east), &west);
     west.publish("t", &[(&moved, "third")]);
     let repeated = west.lease("g", "t", 2);
     assert_eq!(payloads(&repeated), ["poison", "first"]);
@@ -379,7 +379,7 @@ fn switchover_repeats_a_skipped_message_only_if_that_is_accepted() {
     }
     let _mirror = start(&east, &west);
     wait_until_copied(&east, &west);
-    let rejected = command("switchover resumed", Some(&east), &west)
+    let rejected = command("switchover resumed --yes", Some(&east), &west)
         .output()
         .unwrap();
     let error = String::from_utf8(rejected.stderr).unwrap();
@@ -389,11 +389,44 @@ fn switchover_repeats_a_skipped_message_only_if_that_is_accepted() {
     east.publish("resumed", &[("b", "next")]);
     succeed("switchover resumed", Some(&east), &west);
     assert_eq!(payloads(&west.lease("g", "resumed", 1)), ["next"]);
-    succeed("switchover accepted --accept-repeats", Some(&east), &west);
+    succeed(
+        "switchover accepted --accept-repeats --yes",
+        Some(&east),
+        &west,
+    );
     assert_eq!(
         payloads(&west.lease("g", "accepted", 2)),
         ["paused", "skipped"]
     );
+}
+
+#[test]
+fn switchover_asks_before_it_strands_work_or_revives_a_canceled_message() {
+    let east = Fixture::standalone();
+    let west = Fixture::standalone();
+    for topic in ["failed", "reminders"] {
+        east.create_topic(topic, 1, json!({}));
+    }
+    east.publish("failed", &[("a", "poison"), ("b", "slow")]);
+    let leased = east.lease("g", "failed", 2);
+    east.nack("g", &leased[..1], "permanent", "invalid");
+    let delayed = json!({ "payload": "later", "delay_ms": 3_600_000 });
+    east.publish_json("reminders", json!([delayed, delayed]));
+    assert!(east.poll("g", "reminders", 1).is_empty());
+    let cancel = json!({ "topic": "reminders", "partition": 0, "offset": 1 });
+    east.post("/v1/groups/g/keys:skip", cancel);
+    let _mirror = start(&east, &west);
+    wait_until_copied(&east, &west);
+
+    assert!(fail("switchover reminders", &east, &west).contains("--accept-repeats"));
+    let refusal = fail("switchover failed", &east, &west);
+    for part in ["1 dead letter(s) and 1 leased message(s)", "--yes"] {
+        assert!(refusal.contains(part), "{refusal}");
+    }
+    east.ack("g", &leased[1..]);
+    east.post("/v1/groups/g/redrives", json!({ "topic": "failed" }));
+    east.ack("g", &east.lease("g", "failed", 1));
+    succeed("switchover failed", Some(&east), &west);
 }
 
 #[test]
@@ -419,7 +452,7 @@ fn switchover_ignores_skips_and_resets_that_it_would_not_repeat() {
 
     let _mirror = start(&east, &west);
     wait_until_copied(&east, &west);
-    succeed("switchover t", Some(&east), &west);
+    succeed("switchover t --yes", Some(&east), &west);
     assert_eq!(payloads(&west.lease("g", "t", 1)), ["paused"]);
 }
 
@@ -701,7 +734,7 @@ fn interrupted_switchover_is_completed_once_the_dead_letters_are_stored() {
     wait_until_copied(&east, &west);
 
     // The pending dead letter holds up the switchover, which is killed after it has frozen the topics.
-    let mut switchover = command("switchover * --timeout 10m", Some(&east), &west);
+    let mut switchover = command("switchover * --yes --timeout 10m", Some(&east), &west);
     let switchover = Running(switchover.spawn().unwrap());
     wait::for_state(
         || east.get("/v1/topics/jobs").to_string(),
@@ -717,7 +750,7 @@ fn interrupted_switchover_is_completed_once_the_dead_letters_are_stored() {
         || partition_state(&west, "failed", 0),
         |partition| partition["high_watermark"] == 1,
     );
-    assert_eq!(succeed("switchover *", Some(&east), &west).len(), 3);
+    assert_eq!(succeed("switchover * --yes", Some(&east), &west).len(), 3);
     assert!(
         status(&west, &east)
             .iter()

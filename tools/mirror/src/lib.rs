@@ -21,6 +21,7 @@ pub mod promotion;
 mod readahead;
 mod records;
 pub mod status;
+pub mod stranded;
 mod topics;
 
 use std::cell::RefCell;
@@ -70,6 +71,8 @@ pub struct Accepted {
     pub deleted: bool,
     /// A share group may receive a message again that it has skipped.
     pub repeats: bool,
+    /// Groups have the work that [`stranded::describe`] reports.
+    pub stranded: bool,
 }
 
 /// A source topic and its mirror.

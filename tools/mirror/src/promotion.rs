@@ -26,7 +26,7 @@ use crate::conversion::{Converter, Fetched};
 use crate::error::MirrorError;
 use crate::records::{Append, append};
 use crate::status::{self, Problem, TopicState};
-use crate::{Accepted, Mirror, Pair, PartitionKey, groups, topics};
+use crate::{Accepted, Mirror, Pair, PartitionKey, groups, stranded, topics};
 
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -577,6 +577,10 @@ pub async fn switchover(
         drain(mirror, &mirrored, accepted, deadline).await?;
         // The source accepted publishes until it was drained, and may have gained topics.
         verify(mirror, &selection, &mirrored, accepted.deleted, deadline).await?;
+        if !accepted.stranded {
+            // Workers may have continued since the command looked for their work.
+            stranded::require_none(mirror).await?;
+        }
         // Until a mirror is frozen, `mirror run` can overwrite its group offsets with ones that it has read earlier.
         for name in &mirrored {
             set_role(target, name, Role::Frozen, Instant::now() + timeout).await?;
