@@ -7,7 +7,7 @@
 //! corelog topic create orders invoices --partitions 4
 //! corelog publish orders 'one tea' 'two coffees'
 //! cargo run -p corelog-client --features tokio --example exactly_once
-//! corelog consume invoices --from earliest --exit-at-end --isolation read_committed
+//! corelog consume invoices --from earliest --exit-at-end
 //! ```
 
 use corelog_client::core::{

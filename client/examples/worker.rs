@@ -7,9 +7,7 @@
 //! corelog dlq list accounting --topic invoices
 //! ```
 
-use corelog_client::core::{
-    Message, Nack, ProducerRecord, ProducerSettings, ShareSettings, StartAt,
-};
+use corelog_client::core::{Message, Nack, ProducerRecord, ProducerSettings, ShareSettings};
 use corelog_client::tokio::{Client, Producer, ShareConsumer, Worker};
 use corelog_client::transport::{ClientSettings, NewTopic};
 use corelog_client::wire::ErrorCode;
@@ -51,10 +49,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     }
 
     let client = Client::connect(&bootstrap, ClientSettings::default()).await?;
-    let settings = ShareSettings {
-        start: Some(StartAt::Earliest),
-        ..ShareSettings::new("accounting", &["invoices"])
-    };
+    let settings = ShareSettings::new("accounting", &["invoices"]);
     // A service would omit the idle timeout, and pass a future that waits for a signal.
     let counts = Worker::new(ShareConsumer::new(client, settings), 16)
         .idle_timeout_ms(2_000)

@@ -76,7 +76,7 @@ class Worker:
 
     def run(self, handle, between_messages=lambda: None):
         """Calls `handle` in a transaction for each message, and acknowledges the message after the commit."""
-        fetch = {"topic": self.options.topic, "from": "earliest", "lease_ms": self.options.lease_ms, "max_messages": 1, "max_wait_ms": 500}
+        fetch = {"topic": self.options.topic, "lease_ms": self.options.lease_ms, "max_messages": 1, "max_wait_ms": 500}
         while True:
             between_messages()
             if messages := self.call("/messages:fetch", **fetch)["messages"]:
