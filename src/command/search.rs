@@ -234,7 +234,8 @@ impl Searcher<'_> {
             let request = ReadRequest {
                 positions: positions.collect(),
                 filter: Some(self.filter.clone()),
-                isolation: arguments.isolation,
+                // A read has another default than a search.
+                isolation: Some(arguments.isolation.unwrap_or_default()),
                 envelope: Some(arguments.envelope),
                 max_wait_ms: Some(FOLLOW_WAIT_MS),
                 ..ReadRequest::default()

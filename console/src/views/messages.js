@@ -21,7 +21,7 @@ const TAIL_BACKLOG_MAX = 500;
 const FILTERED_BACKLOG_MAX = 1_000_000;
 const TAIL_INTERVAL_MS = 500;
 
-const read = (topic, body, signal) => post(path`v1/topics/${topic}/messages:read`, body, { signal });
+const read = (topic, body, signal) => post(path`v1/topics/${topic}/messages:read`, { isolation: "read_uncommitted", ...body }, { signal });
 const newestFirst = (a, b) => Number(b.timestamp_ms) - Number(a.timestamp_ms) || format.distance(a.offset, b.offset);
 
 /** Reads up to `count` messages of a partition from `offset`, or else its last ones. */
