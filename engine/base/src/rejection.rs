@@ -210,7 +210,7 @@ rejections! {
     /// The partition has no state for the producer id.
     UnknownProducer, 59, 409, "unknown_producer_id", Never, "the producer id is unknown; request a new producer id";
     /// The group has members.
-    NonEmptyGroup, 68, 409, "non_empty_group", Never, "the group has members or leased messages";
+    NonEmptyGroup, 68, 409, "non_empty_group", Never, "the group has members, leased messages or an HTTP worker that is fetching; stop its consumers and workers first";
     /// No such group.
     GroupIdNotFound, 69, 404, "group_id_not_found", Never, "no such group";
     /// No such fetch session.
