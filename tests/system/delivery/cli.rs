@@ -205,7 +205,9 @@ fn resume_both_keys(fixture: &Fixture) {
         0,
         "share group g: Empty, 0 records behind",
     );
-    run(fixture, "corelog group reset g -t t --to earliest");
+    let reset = "group reset g -t t --to earliest";
+    assert_prints(fixture, reset, 1, "skipped or canceled");
+    run(fixture, &format!("corelog {reset} --yes"));
     assert_eq!(consume("-g g -n 5").lines().count(), 5);
     assert_prints(fixture, "group delete g", 0, "deleted");
     assert_prints(fixture, "group describe g", 1, "corelog group list");

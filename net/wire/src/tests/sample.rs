@@ -41,6 +41,7 @@ impl Source {
                 "has_pending_dead_letters",
                 "has_deleted_messages",
                 "may_repeat_skipped",
+                "work",
                 "mirror_source",
                 "mirror_topic",
                 "is_cluster_wide",
