@@ -8,6 +8,7 @@
 mod runtimes;
 
 mod clock;
+mod cutover_producers;
 mod cluster_config;
 mod delivery;
 mod error_values;

@@ -1,39 +1,13 @@
 //! Adding partitions and moving slots without reordering keys, as specified in `docs/partitions.md`.
 
-use corelog_client::batch::{BatchBuilder, BatchOptions};
 use corelog_client::core::StartAt;
 use corelog_harness::wait;
 use corelog_steps::delivery::payloads;
 use corelog_steps::native_client::block_on;
-use corelog_steps::partitions::{classic_member, commit, connect, grow, key_of, wait_for_cutover};
-use corelog_wire::ApiVersionsRequest;
+use corelog_steps::partitions::{classic_member, commit, connect, grow, key_of};
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
-
-#[test]
-fn cutover_closes_the_connection_of_a_producer_that_then_refreshes_its_metadata() {
-    let fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
-    let versions = ApiVersionsRequest {
-        client_software_name: "apache-kafka-java".into(),
-        client_software_version: "4.4.0".into(),
-    };
-    let mut builder = BatchBuilder::new(BatchOptions::default());
-    builder.append(1, Some(b"key"), None, &[]).unwrap();
-    let [mut producer, mut other] = [(); 2].map(|()| fixture.broker().kafka().unwrap());
-    producer.request(&versions, 3).unwrap();
-    other.request(&versions, 3).unwrap();
-    let stored = producer.produce("t", 0, builder.build().unwrap().freeze());
-    assert!(stored.unwrap().error_code.is_none());
-
-    grow(&fixture, 2);
-    wait::until("the connection is closed", || {
-        producer.request(&versions, 3).is_err()
-    });
-    other.request(&versions, 3).unwrap();
-    wait_for_cutover(&fixture, "t");
-}
 
 #[test]
 fn one_change_cannot_fragment_the_slot_table() {

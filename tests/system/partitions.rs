@@ -9,7 +9,7 @@ use corelog_client::batch::{BatchBuilder, BatchOptions};
 use corelog_client::core::{ProducerRecord, ProducerSettings, StartAt};
 use corelog_client::tokio::Producer;
 use corelog_client::transport::wall_ms;
-use corelog_client::wire::ErrorCode;
+use corelog_client::wire::{ErrorCode, PartitionProduceData, ProduceRequest, TopicProduceData};
 use corelog_harness::http::Connection;
 use corelog_harness::wait;
 use corelog_harness::zones::leader;
@@ -138,8 +138,22 @@ fn check_retries_during_a_pause(settings: &str) {
     let mut produce = |options| {
         let mut builder = BatchBuilder::new(options);
         builder.append(wall_ms(), None, Some(b"1"), &[]).unwrap();
-        let batch = builder.build().unwrap().freeze();
-        kafka.produce("t", 1, batch).unwrap()
+        let request = ProduceRequest {
+            acks: -1,
+            // The leader holds a batch for this long.
+            timeout_ms: 500,
+            topic_data: vec![TopicProduceData {
+                name: "t".into(),
+                partition_data: vec![PartitionProduceData {
+                    index: 1,
+                    records: builder.build().unwrap().freeze().into(),
+                }],
+                ..TopicProduceData::default()
+            }],
+            ..ProduceRequest::default()
+        };
+        let mut response = kafka.request(&request, 9).unwrap();
+        response.responses[0].partition_responses.remove(0)
     };
     wait::until("a producer without idempotence gets a final error", || {
         produce(BatchOptions::default()).error_code == ErrorCode::INVALID_PARTITIONS

@@ -146,7 +146,7 @@ pub struct KeyCheck {
     #[n(2)]
     pub hashes: Option<HashCheck>,
     /// How long the producer needs to learn of a cutover and to send the batches that it has partitioned before, in
-    /// milliseconds. It is 0 for one that partitions rejected records again, or that the broker cannot make refresh its metadata.
+    /// milliseconds. It is 0 for one that moves its rejected records to their new partitions.
     #[cbor(skip)]
     pub grace_ms: u16,
 }

@@ -1,7 +1,7 @@
 //! Holds a publish until its topic's candidate partitioners are narrowed to those that agree with its keys
 //! ([`crate::metadata::placement`]), and reports the producers that agree with none. A publish to an added partition also
-//! waits here for the recent messages of the sources ([`super::inheritance`]), and for the end of the pause if its retry
-//! could be overtaken.
+//! waits here for the recent messages of the sources ([`super::inheritance`]), and for the end of the pause if it
+//! is from a Kafka producer.
 //!
 //! Unlike a write in [`super::held`], such a publish makes no call, and holds back all producers of its partition.
 //!
@@ -229,9 +229,8 @@ fn awaits_sources(publish: &Publish, topic: &Topic, leader: &Replica, image: &Im
     {
         return is_lacking(leader, image);
     }
-    // Such a producer is not told the leader of a paused partition, so its broker's image is ahead of this one.
-    let has_grace = publish.key_check.is_some_and(|check| check.grace_ms > 0);
-    has_grace && publish.batches.start().is_none()
+    // A Kafka producer could run out of retries, or let a later batch overtake one.
+    publish.key_check.is_some_and(|check| check.grace_ms > 0)
 }
 
 /// Whether the replica could serve the publish.

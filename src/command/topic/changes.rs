@@ -253,9 +253,9 @@ fn growth_warning(topic: &TopicDescription<'_>, sets_order: bool) -> Option<&'st
         );
     }
     (topic.placement.is_some() || sets_order).then_some(
-        "running Java, librdkafka and franz-go producers follow this change by themselves, but can get INVALID_PARTITIONS for keys \
-         that move with a linger.ms above 1 s, a backlog of more than 15 s, or during a failover; so can an idle or non-idempotent \
-         franz-go producer and other Kafka clients, and with acks=0 any producer can lose records without an error",
+        "running Kafka producers follow this change by themselves, but can get INVALID_PARTITIONS (with acks=0, no error) for keys \
+         that move with a linger.ms above 1 s, a backlog of more than 15 s, or during a failover; so can kafkajs, which does not \
+         refresh its metadata in time",
     )
 }
 

@@ -2,5 +2,6 @@
 
 pub mod call;
 pub mod client_library;
+pub mod refresh;
 pub mod response_memory;
 pub mod throttle;

@@ -20,7 +20,7 @@ use super::service::{PendingPublish, Produce, ProduceTarget};
 use crate::cluster::kafka::failover::{current_leader, wait_for_leader};
 use crate::counters::Counter;
 use crate::kafka::call::{Call, Disconnect, Pending, ResponseAction};
-use crate::kafka::client_library::ClientLibrary;
+use crate::kafka::refresh::Refresh;
 
 /// First version whose error responses include the current leader (KIP-951).
 const LEADER_TAGS_FROM: i16 = 10;
@@ -33,7 +33,8 @@ struct PendingPartition {
     index: i32,
     /// Whether the topic is ordered and the batch has no sequence number, so that a later batch could overtake its retry.
     may_reorder: bool,
-    is_idempotent: bool,
+    /// Whether the response is an error that makes the producer refresh its metadata, unless the batch fails anyway.
+    prompts_refresh: bool,
     outcome: Result<PendingPublish, PublishRejection>,
     invalid_records: Option<Box<InvalidRecords>>,
 }
@@ -45,7 +46,7 @@ struct PendingPartition {
 /// If the request body is malformed.
 pub(crate) async fn produce(
     order: &RefCell<ConnectionOrder<(TopicKey, i32)>>,
-    library: Rc<ClientLibrary>,
+    refresh: Rc<Refresh>,
     call: Call,
     body: Bytes,
 ) -> Result<Pending, Disconnect> {
@@ -53,7 +54,19 @@ pub(crate) async fn produce(
     // The log takes over a buffer that is not shared. The last batch would then keep the whole frame in the cache.
     let frame = (plan.partitions.len() > 1).then_some(body);
     let now = call.shard.now();
-    let mut admitted = admit(&call, &mut plan, now);
+    let library = &refresh.library;
+    let has_topic = |id| {
+        let mut keys = plan.topics.iter();
+        call.service.catalog(|catalog| {
+            keys.any(|key| (catalog.unaudited().topic(key)).is_ok_and(|topic| topic.id == id))
+        })
+    };
+    let is_refused = refresh.on_produce(plan.acks, has_topic);
+    let mut admitted = if is_refused {
+        Err(Rejection::NotLeader)
+    } else {
+        admit(&call, &mut plan, now)
+    };
     let ProducePlan {
         acks,
         topics,
@@ -87,8 +100,7 @@ pub(crate) async fn produce(
                     .clone(),
             };
             let target = target.with_client_default(library.default_hash());
-            // With `acks=0`, the end of the connection would lose records.
-            let target = target.with_grace(if acks == 0 { 0 } else { library.grace_ms() });
+            let target = target.with_grace(library.grace_ms());
             may_reorder = target.is_ordered() && !is_idempotent;
             check_records(&planned.records, call.version)?;
             produce
@@ -100,14 +112,14 @@ pub(crate) async fn produce(
         // The leader never sees a batch that is rejected here, so the producer's later batches must tell it that one is
         // missing.
         order.borrow_mut().finish(order_key, submission, rejection);
-        if let Some((id, check)) = admitted.as_mut().ok().and_then(Produce::take_key_check) {
-            library.on_publish(id, check, &call.shard);
-        }
+        let key_check = admitted.as_mut().ok().and_then(Produce::take_key_check);
+        let is_reminded = key_check
+            .is_some_and(|(id, check)| refresh.on_batch(id, check, is_idempotent, &call.shard));
         submitted.push(PendingPartition {
             topic,
             index,
             may_reorder,
-            is_idempotent,
+            prompts_refresh: is_refused || (is_reminded && outcome.is_ok()),
             outcome,
             invalid_records: admitted
                 .as_mut()
@@ -119,7 +131,7 @@ pub(crate) async fn produce(
         produce.dispatch().await;
     }
     Ok(Pending::deferred(async move {
-        let action = build_response(&call, acks, topics, submitted, &library, now.monotonic).await;
+        let action = build_response(&call, acks, topics, submitted, &refresh, now.monotonic).await;
         // Releases the memory of recompressed batches.
         drop((admitted, frame));
         action
@@ -154,7 +166,7 @@ async fn build_response(
     acks: i16,
     topics: Vec<TopicKey>,
     submitted: Vec<PendingPartition>,
-    library: &ClientLibrary,
+    refresh: &Refresh,
     received_at: Monotonic,
 ) -> ResponseAction {
     let mut partition_responses = Vec::with_capacity(submitted.len());
@@ -163,7 +175,7 @@ async fn build_response(
         topic,
         index,
         may_reorder,
-        is_idempotent,
+        prompts_refresh,
         outcome,
         invalid_records,
     } in submitted
@@ -184,19 +196,23 @@ async fn build_response(
         });
         let rejection = outcome.as_ref().err().map(|failure| failure.rejection);
         error = error.or(rejection);
+        // A leader hint would spare the client the refresh.
+        let has_leader_moved = rejection == Some(Rejection::NotLeader) && !prompts_refresh;
         // With `acks=0`, only the end of the connection tells the client to move.
-        if rejection == Some(Rejection::NotLeader)
+        if has_leader_moved
             && acks != 0
             && let Some(key) = topics.get(topic)
         {
             wait_for_leader(call, key, index, received_at).await;
         }
-        let needs_leader_hint =
-            rejection == Some(Rejection::NotLeader) && call.version >= LEADER_TAGS_FROM;
+        let needs_leader_hint = has_leader_moved && call.version >= LEADER_TAGS_FROM;
         let leader = topics
             .get(topic)
             .filter(|key| {
-                needs_leader_hint && library.benefits_from_hint(partition_count(call, key))
+                needs_leader_hint
+                    && refresh
+                        .library
+                        .benefits_from_hint(partition_count(call, key))
             })
             .and_then(|topic| current_leader(call, topic, index));
         let mut response = match &outcome {
@@ -224,11 +240,11 @@ async fn build_response(
             log_moved_key(call, key);
         }
         // Without a leader hint, which would spare the client the refresh.
-        if has_moved_key && library.begin_refresh(call.shard.now().monotonic) {
+        if has_moved_key && refresh.take_late_error(call.shard.now().monotonic) {
             response.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER;
         }
         // The batch is stored, so later ones cannot overtake it, and its retry succeeds as a duplicate.
-        if outcome.is_ok() && is_idempotent && library.take_refresh_by_error() {
+        if outcome.is_ok() && prompts_refresh {
             response.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER;
         }
         if !response.error_code.is_none() {

@@ -24,6 +24,7 @@ use crate::counters::Counter;
 use crate::fetch::kafka::sessions::FetchSessions;
 use crate::kafka::call::{Call, Disconnect, Pending, ResponseAction};
 use crate::kafka::client_library::ClientLibrary;
+use crate::kafka::refresh::Refresh;
 use crate::kafka::response_memory::ResponseMemory;
 use crate::kafka::throttle;
 use crate::kafka::throttle::{ConnectionThrottle, Throttle};
@@ -54,6 +55,7 @@ pub(super) struct Connection {
     /// Batches rejected before they reached the core that owns their partition.
     pub producer_order: RefCell<ConnectionOrder<(TopicKey, i32)>>,
     pub library: Rc<ClientLibrary>,
+    pub refresh: Rc<Refresh>,
     /// Delays the requests that exceed the tenant's quotas.
     pub throttle: ConnectionThrottle,
     response_memory: Rc<ResponseMemory>,
@@ -103,6 +105,7 @@ pub(super) async fn serve(
     if let Err(reason) = throttle.count(&service, RequestKind::Other).await {
         return reason;
     }
+    let is_only_node = service.is_standalone() && node.is_none();
     let connection = Connection {
         shard: Rc::clone(shard),
         service,
@@ -111,6 +114,7 @@ pub(super) async fn serve(
         share_sessions: Rc::new(ShareSessions::new(Rc::clone(&library))),
         fetch_rotation: Cell::new(0),
         producer_order: RefCell::default(),
+        refresh: Rc::new(Refresh::new(Rc::clone(&library), is_only_node)),
         library,
         response_memory: Rc::default(),
         throttle,
@@ -179,9 +183,17 @@ async fn read_request(
     slot: &ConnectionSlot,
 ) -> Result<(), Disconnect> {
     let cutover = async {
-        let library = &connection.library;
-        library.until_refresh_by_disconnect(&connection.shard).await;
-        Err(Disconnect::Cutover)
+        let refresh = &connection.refresh;
+        loop {
+            refresh
+                .until_close(&connection.shard, || queue.is_idle())
+                .await;
+            if !refresh.is_unacknowledged() {
+                return Err(Disconnect::Cutover);
+            }
+            // The client sees the end of the connection, and what it has sent until then is still stored.
+            connection.stream.shutdown_write().map_err(Disconnect::Io)?;
+        }
     };
     let bytes = futures_lite::future::or(cutover, reader.next_length(|| queue.is_idle())).await?;
     let mut arrived_at = clock::monotonic();
@@ -267,6 +279,7 @@ async fn read_request(
     } else {
         return Err(Disconnect::TooLarge(bytes));
     };
+    connection.refresh.on_request(!queue.is_idle());
     let started =
         start_request(connection, queue, frame, is_oversized, throttle, arrived_at).await?;
     queue.push(InFlightRequest {

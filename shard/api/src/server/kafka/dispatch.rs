@@ -72,8 +72,8 @@ pub(super) async fn handle_request(
             connection.library.observe_client_id(client_id.as_deref());
             // Only the records may keep a reference to the frame's buffer.
             drop(client_id);
-            let library = Rc::clone(&connection.library);
-            return produce::kafka::produce(&connection.producer_order, library, call, body).await;
+            let refresh = Rc::clone(&connection.refresh);
+            return produce::kafka::produce(&connection.producer_order, refresh, call, body).await;
         }
         ApiKey::Fetch => {
             let reader = call.reader(client_id);
@@ -97,7 +97,7 @@ pub(super) async fn handle_request(
         ApiKey::Metadata => {
             let request: MetadataRequest = decode(body, version)?;
             let is_listing = request.requests_all_topics(version);
-            let hides_paused = connection.library.grace_ms() > 0;
+            let hides_paused = connection.library.waits_for_leaders();
             defer(
                 call,
                 request,
@@ -123,7 +123,7 @@ pub(super) async fn handle_request(
         ApiKey::DeleteGroups => deferred(call, body, groups::kafka::delete)?,
         ApiKey::ApiVersions => {
             let request: ApiVersionsRequest = decode(body, version)?;
-            connection.library.identify(&request.client_software_name);
+            (connection.library).identify(&request.client_software_name, version);
             call.ready(&cluster::kafka::api_versions(&request))
         }
         ApiKey::CreateTopics => deferred(call, body, topics::kafka::create)?,

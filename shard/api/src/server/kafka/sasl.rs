@@ -183,7 +183,8 @@ impl<'a> Exchange<'a> {
     ) -> Result<(), Disconnect> {
         match self.read_request::<ApiVersionsRequest>(length).await {
             Ok(request) => {
-                library.identify(&request.client_software_name);
+                let version = self.request.as_ref().map_or(0, |header| header.version);
+                library.identify(&request.client_software_name, version);
                 self.respond(&crate::cluster::kafka::api_versions(&request))
                     .await
             }
