@@ -5,6 +5,9 @@
 //! If a minority of these is wrong, the true time lies between the latest time that a majority has reached and the earliest
 //! time that a majority has not passed. The cluster time runs on the monotonic clock, and is moved only to stay in that range.
 //!
+//! The monotonic clock stops while a machine sleeps. The steady clock counts that time at once, because it is no step. The cluster
+//! time follows if a majority has slept or has kept running, like any other correction.
+//!
 //! Invariants:
 //! 1. The clocks of a minority of the responding brokers never move the cluster time away from those of the others.
 //! 2. While a majority of the voters does not respond, nothing but the monotonic clock moves the cluster time.
@@ -88,7 +91,12 @@ struct BeforeStep {
 #[derive(Debug)]
 pub struct ClusterClock {
     local: BrokerId,
-    created_at: Monotonic,
+    /// When the broker started, or noticed that its machine had slept.
+    awake_since: Monotonic,
+    /// The total time for which the machine has slept.
+    slept_ms: u64,
+    /// See [`ClusterTime::slept_ms`].
+    confirmed_slept_ms: u64,
     /// The offset at which the clock would have shown the last time of use at the start, if it was earlier.
     last_use_offset_ms: Option<i64>,
     system_offset_ms: i64,
@@ -109,7 +117,9 @@ impl ClusterClock {
         let offset_ms = system.wall.offset_from(system.monotonic);
         Self {
             local,
-            created_at: system.monotonic,
+            awake_since: system.monotonic,
+            slept_ms: 0,
+            confirmed_slept_ms: 0,
             last_use_offset_ms: (last_used > system.wall)
                 .then(|| last_used.offset_from(system.monotonic)),
             system_offset_ms: offset_ms,
@@ -119,6 +129,19 @@ impl ClusterClock {
             cluster_offset_ms: None,
             readings: BTreeMap::new(),
         }
+    }
+
+    /// Takes the total time for which the machine has slept. It must precede each report, observation and update.
+    pub fn observe_sleep(&mut self, slept_ms: u64, now: Monotonic) {
+        let added_ms = slept_ms.saturating_sub(self.slept_ms);
+        if added_ms <= CLOCK_TOLERANCE_MS {
+            return;
+        }
+        self.slept_ms = slept_ms;
+        self.awake_since = now;
+        self.steady_offset_ms = self.steady_offset_ms.saturating_add_unsigned(added_ms);
+        // They would confirm the time from before the sleep.
+        self.readings.clear();
     }
 
     /// The response to another broker's poll.
@@ -142,6 +165,10 @@ impl ClusterClock {
         sent_at: Monotonic,
         received_at: Monotonic,
     ) {
+        // The response may be from before a sleep.
+        if sent_at < self.awake_since {
+            return;
+        }
         let cluster_offset_ms = report.cluster.map(|time| time.offset_from(received_at));
         let before_step = match cluster_offset_ms {
             Some(offset_ms) if report.expiry_lag_ms > 0 => Some(BeforeStep {
@@ -181,14 +208,15 @@ impl ClusterClock {
             // Invariant 2.
             return;
         }
+        // The only voter is a quorum by itself, but the other brokers may know better.
+        let has_just_woken = now.ms_since(self.awake_since) < READING_MS_MAX;
+        if members > 1 && self.readings.is_empty() && has_just_woken {
+            return;
+        }
+        self.confirmed_slept_ms = self.slept_ms;
         let range = self.majority_range();
         if let Some(offset_ms) = self.cluster_offset_ms {
             return self.move_into(range, offset_ms, now);
-        }
-        // The only voter is a quorum by itself, but the other brokers may know better.
-        if members > 1 && self.readings.is_empty() && now.ms_since(self.created_at) < READING_MS_MAX
-        {
-            return;
         }
         if range.latest_ms.abs_diff(range.earliest_ms) <= START_UNCERTAINTY_MS_MAX {
             let offset_ms = self.steady_offset_ms;
@@ -271,6 +299,7 @@ impl ClusterClock {
             return Some(ClusterTime {
                 offset_ms: self.system_offset_ms,
                 expiry_lag_ms: 0,
+                slept_ms: self.slept_ms,
             });
         }
         let offset_ms = self.cluster_offset_ms?;
@@ -281,6 +310,7 @@ impl ClusterClock {
         Some(ClusterTime {
             offset_ms,
             expiry_lag_ms: u64::try_from(lag_ms).unwrap_or(0),
+            slept_ms: self.confirmed_slept_ms,
         })
     }
 
@@ -365,6 +395,19 @@ mod tests {
             let clock =
                 ClusterClock::new(BrokerId(index as u32), self.system(index), self.last_used);
             self.brokers[index].clock = Some(clock);
+        }
+
+        /// Suspends a machine once. Its system clock advances by the time that it measures.
+        fn sleep(&mut self, index: usize, measured_ms: i64) {
+            let broker = &mut self.brokers[index];
+            broker.error_ms += measured_ms;
+            let clock = broker.clock.as_mut().unwrap();
+            clock.observe_sleep(measured_ms as u64, self.now);
+        }
+
+        fn confirmed_slept_ms(&self, index: usize) -> i64 {
+            let clock = self.brokers[index].clock.as_ref().unwrap();
+            clock.time().unwrap().slept_ms as i64
         }
 
         fn run_for_ms(&mut self, ms: u64) {
@@ -508,6 +551,38 @@ mod tests {
     }
 
     #[test]
+    fn sleep_of_all_brokers_counts_at_the_next_poll_and_expires_nothing() {
+        for size in [1, 3] {
+            let mut cluster = Cluster::started(&alloc::vec![0; size]);
+            (0..size).for_each(|index| cluster.sleep(index, TWO_DAYS_MS));
+            assert_eq!(cluster.confirmed_slept_ms(0), 0);
+            cluster.run_for_ms(1_000);
+            for index in 0..size {
+                assert_eq!(cluster.errors_ms(index), Some((TWO_DAYS_MS, 0)));
+                assert_eq!(cluster.confirmed_slept_ms(index), TWO_DAYS_MS);
+            }
+        }
+    }
+
+    #[test]
+    fn wrongly_measured_sleep_of_a_minority_has_no_effect() {
+        for (size, voters, is_alone) in [(3, 3, false), (3, 3, true), (2, 1, false)] {
+            let mut cluster = Cluster::started(&alloc::vec![0; size]);
+            cluster.voters = voters;
+            if is_alone {
+                cluster.brokers.truncate(1);
+            }
+            cluster.sleep(0, TWO_DAYS_MS);
+            cluster.update(0);
+            cluster.assert_right();
+            cluster.run_for_ms(2 * STEP_HOLD_MS);
+            cluster.assert_right();
+            assert_eq!(cluster.skew_ms(0), TWO_DAYS_MS);
+            assert_eq!(cluster.confirmed_slept_ms(0) == 0, is_alone);
+        }
+    }
+
+    #[test]
     fn only_voter_that_restarts_ahead_takes_the_time_of_the_other_broker() {
         for is_other_restarted in [false, true] {
             let mut cluster = Cluster::started(&[0, 0]);
@@ -553,6 +628,7 @@ mod tests {
     #[test]
     fn slow_response_and_extreme_values_do_not_move_the_time() {
         let mut cluster = Cluster::started(&[0, 0, 0]);
+        cluster.run_for_ms(2_000);
         let system = cluster.system(0);
         let sent_at = Monotonic(system.monotonic.0 - 2_000_000);
         let clock = cluster.brokers[0].clock.as_mut().unwrap();

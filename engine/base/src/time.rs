@@ -52,6 +52,8 @@ pub struct ClusterTime {
     pub offset_ms: i64,
     /// See [`Now::expiry_lag_ms`].
     pub expiry_lag_ms: u64,
+    /// The total time for which the machine had slept when a majority last confirmed the offset, in milliseconds.
+    pub slept_ms: u64,
 }
 
 impl ClusterTime {

@@ -6,10 +6,13 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use corelog_base::time::{ClusterTime, Monotonic, Now, Wall};
 
-use crate::test_clock::{skipped_us, wall_shift_us};
+use crate::test_clock::{self, skipped_us, wall_shift_us};
 
 /// The moment that [`monotonic`] counts from: the first reading in this process, in nanoseconds.
 static ORIGIN_NS: OnceLock<u64> = OnceLock::new();
+
+/// The value from which [`slept_ms`] counts, in nanoseconds.
+static SLEEP_ORIGIN_NS: OnceLock<i128> = OnceLock::new();
 
 thread_local! {
     /// Set on the threads of cores.
@@ -38,6 +41,15 @@ pub fn system() -> Now {
     Now::new(monotonic(), wall)
 }
 
+/// The time for which the machine has been suspended since the first call, in milliseconds. [`monotonic`] excludes it.
+pub fn slept_ms() -> u64 {
+    // In this order, a preemption between the two readings cannot look like a sleep.
+    let boot_ns = read_ns(libc::CLOCK_BOOTTIME);
+    let slept_ns = i128::from(boot_ns) - i128::from(read_ns(libc::CLOCK_MONOTONIC));
+    let origin_ns = *SLEEP_ORIGIN_NS.get_or_init(|| slept_ns);
+    u64::try_from((slept_ns - origin_ns) / 1_000_000).unwrap_or(0) + test_clock::slept_ms()
+}
+
 /// Makes [`now`] and [`wall`] return the cluster time on this thread.
 pub fn set_cluster_time(time: ClusterTime) {
     CLUSTER_TIME.set(Some(time));
@@ -54,6 +66,20 @@ pub fn now() -> Now {
 /// The wall time of [`now`].
 pub fn wall() -> Wall {
     now().wall
+}
+
+/// Like [`wall`], but includes a sleep that the cluster time has yet to follow. A delay that starts at this time is not cut
+/// short when it does.
+pub fn wall_after_sleep() -> Wall {
+    let system = system();
+    let Some(time) = CLUSTER_TIME.get() else {
+        return system.wall;
+    };
+    let wall = time.correct(system).wall;
+    if wall == system.wall {
+        return wall;
+    }
+    Wall(wall.0 + slept_ms().saturating_sub(time.slept_ms))
 }
 
 /// Measures how long the machine takes for something. Unlike [`monotonic`], it does not follow the clock of a test.

@@ -110,6 +110,7 @@ impl HealthMonitor {
         let mut health = self.local.borrow().since(known);
         // A core that does not respond delays the local poll.
         health.vitals = health.vitals.and(self.vitals.of_broker(self.broker));
+        self.change_clock(|_| {});
         let clocks = self.clock.borrow().report(clock::monotonic());
         ControllerResponse::Health(health, report, load, clocks)
     }
@@ -140,8 +141,15 @@ impl HealthMonitor {
             .iter()
             .filter_map(|(id, _, is_voter)| is_voter.then_some(*id))
             .collect();
-        self.clock
-            .send_modify(|estimate| estimate.update(clock::system(), &voters, members.len()));
+        self.change_clock(|estimate| estimate.update(clock::system(), &voters, members.len()));
+    }
+
+    /// Tells the estimate of a sleep of the machine, and then applies `change`.
+    fn change_clock(&self, change: impl FnOnce(&mut ClusterClock)) {
+        self.clock.send_modify(|estimate| {
+            estimate.observe_sleep(clock::slept_ms(), clock::monotonic());
+            change(estimate);
+        });
     }
 
     /// The load of the brokers that have reported recently.
@@ -257,7 +265,7 @@ impl HealthMonitor {
         if let Some(ControllerResponse::Health(health, report, load, clocks)) =
             send_to_broker(control.clone(), peer, request).await
         {
-            self.clock.send_modify(|estimate| {
+            self.change_clock(|estimate| {
                 estimate.observe(peer, clocks, sent_at, clock::monotonic())
             });
             // The cores of a starting broker wait for the time.
