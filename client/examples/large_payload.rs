@@ -3,7 +3,7 @@
 //! Start `corelog dev`, then run:
 //!
 //! ```sh
-//! corelog topic create orders --partitions 4
+//! corelog topic create orders --partitions 4 -c corelog.inline.max.bytes=256KiB
 //! cargo run -p corelog-client --features tokio --example large_payload
 //! ```
 

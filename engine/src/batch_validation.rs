@@ -22,6 +22,7 @@ use core::fmt;
 
 use bytes::Bytes;
 use corelog_batch::compaction::{BatchFilter, Filtered, empty_batch};
+use corelog_batch::headers::delivery_time_ms;
 use corelog_batch::payload::{PayloadRef, UPLOADS_PER_BATCH_MAX, rewrite_for_storage};
 use corelog_batch::{
     BatchError, BatchErrorKind, BatchHeader, BatchLimits, Codec, Compression, DecompressStatus,
@@ -355,6 +356,8 @@ pub struct PublishRules {
     pub is_ordered: bool,
     /// Maximum number of batches. A Kafka produce request has one per partition.
     pub batches_max: usize,
+    /// The time of the publish, at which its relative delays start.
+    pub received: Wall,
     /// Earliest and latest valid timestamp, inclusive, in milliseconds since the Unix epoch.
     pub timestamps_ms: (i64, i64),
     /// Latest valid `corelog.deliver-at` header, in milliseconds since the Unix epoch.
@@ -375,6 +378,7 @@ impl PublishRules {
         decompressed_record_bytes_max: usize::MAX,
         is_ordered: false,
         batches_max: BATCHES_PER_PUBLISH_MAX,
+        received: Wall(0),
         timestamps_ms: (i64::MIN, i64::MAX),
         deliver_at_ms_max: u64::MAX,
         compression: None,
@@ -397,6 +401,7 @@ impl PublishRules {
             decompressed_record_bytes_max: settings.integer(Setting::MaxDecompressedBytes) as usize,
             is_ordered: settings.contract().is_ordered(),
             batches_max: 1,
+            received: now,
             timestamps_ms: match settings.timestamp_type {
                 TimestampType::CreateTime => (
                     now_ms.saturating_sub(settings.integer(Setting::TimestampBeforeMaxMs)),
@@ -747,7 +752,7 @@ impl BatchValidator {
     }
 
     /// Checks the records of the last batch, whose uncompressed body is `body`, and collects their
-    /// payload references. A batch of a client is rewritten in `bytes` if it has uploads or headers
+    /// payload references. A batch of a client is rewritten in `bytes` if it has uploads, relative delays or headers
     /// that only a broker may set.
     fn accept_records(&mut self, body: &Bytes) -> Result<(), PublishRejection> {
         let Some(batch) = self.batches.last_mut() else {
@@ -755,7 +760,7 @@ impl BatchValidator {
         };
         let scan = corelog_batch::scan_records(&batch.header, body)?;
         let is_rewritten = self.rules.mirror_source.is_none()
-            && (scan.has_uploads || scan.reserved_header_at.is_some());
+            && (scan.has_uploads || scan.has_relative_delays || scan.reserved_header_at.is_some());
         // Headers that are removed do not count toward the limits.
         if !is_rewritten && let Some(error) = scan.header_error {
             return Err(error.into());
@@ -783,8 +788,16 @@ impl BatchValidator {
         }
         self.rules
             .check_timestamps(scan.min_timestamp_ms, scan.max_timestamp_ms)?;
+        let received_ms = self.rules.received.0;
+        let deliver_at_ms_max = if scan.has_relative_delays {
+            let records = corelog_batch::record_refs(&batch.header, body).flatten();
+            let times_ms = records.map(|record| delivery_time_ms(record.headers, received_ms));
+            times_ms.max().unwrap_or(0)
+        } else {
+            scan.deliver_at_ms_max
+        };
         self.rules
-            .check_delay(scan.deliver_at_ms_max, corelog_batch::record_lengths(body))?;
+            .check_delay(deliver_at_ms_max, corelog_batch::record_lengths(body))?;
         if self.rules.mirror_source.is_some() {
             if scan.reserved_header_at.is_some() {
                 let records = corelog_batch::record_refs(&batch.header, body).flatten();
@@ -814,7 +827,8 @@ impl BatchValidator {
                     .or((codec != Codec::None).then_some(codec));
                 BATCH_BYTES_MAX
             };
-            let (stored, payloads) = rewrite_for_storage(&batch.header, body, bytes_max)?;
+            let (stored, payloads) =
+                rewrite_for_storage(&batch.header, body, bytes_max, received_ms)?;
             if !payloads.is_empty() {
                 let references = &mut self.references.get_or_insert_default().payloads;
                 references.extend(payloads);
@@ -833,7 +847,7 @@ impl BatchValidator {
             batch.end = batch.start + stored.len();
         }
         self.checked_end = batch.end;
-        if batch.header.max_timestamp_ms != scan.max_timestamp_ms {
+        if !is_rewritten && batch.header.max_timestamp_ms != scan.max_timestamp_ms {
             batch.header.max_timestamp_ms = scan.max_timestamp_ms;
             self.has_wrong_max_timestamp = true;
         }
@@ -895,6 +909,7 @@ mod tests {
         decompressed_record_bytes_max: 1_000,
         is_ordered: false,
         batches_max: 2,
+        received: Wall(0),
         timestamps_ms: (0, 1_000_000),
         deliver_at_ms_max: 0,
         compression: None,

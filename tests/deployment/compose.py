@@ -55,7 +55,7 @@ def test():
 
     # A large payload goes to the shared volume.
     Path("data-b/payload").write_text("x" * 3_000_000)
-    run(*on_host, "topic", "create", "videos")
+    run(*on_host, "topic", "create", "videos", "-c", "corelog.inline.max.bytes=256KiB")
     run(*running["broker-b"].command("corelog", "publish", "videos", "--payload-file", "payload"))
     assert any(path.is_file() and path.stat().st_size >= 3_000_000 for path in Path("objects").rglob("*"))
     assert run(*on_host, "consume", "videos", "--from=earliest", "-n1", "--format=%v").strip() == "x" * 3_000_000

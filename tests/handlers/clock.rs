@@ -2,8 +2,13 @@
 
 use std::time::Duration;
 
+use corelog_client::batch::Codec;
+use corelog_client::core::{ProducerRecord, ProducerSettings};
+use corelog_client::tokio::Producer;
 use corelog_harness::wait;
 use corelog_steps::delivery::payloads;
+use corelog_steps::native_client::block_on;
+use corelog_steps::partitions::connect;
 use serde_json::{Value, json};
 
 use crate::delivery::Fixture;
@@ -57,6 +62,88 @@ fn delay_ends_on_one_broker() {
 #[test]
 fn delay_ends_on_three_zones() {
     delayed_message_is_delivered_when_it_is_due(&Fixture::zones());
+}
+
+fn delays_last_their_duration_around_a_sleep(fixture: &Fixture) {
+    const HOUR_MS: u64 = 3_600_000;
+    let clock = fixture.cluster.clock;
+    fixture.create_topic("jobs", 1, json!({}));
+    let publish = |payload, delay_ms| {
+        fixture.publish_json(
+            "jobs",
+            json!([{ "payload": payload, "delay_ms": delay_ms }]),
+        );
+    };
+    let finish = |payload| {
+        let messages = fixture.lease("workers", "jobs", 1);
+        assert_eq!(payloads(&messages), [payload]);
+        fixture.ack("workers", &messages);
+        assert!(fixture.poll("workers", "jobs", 1).is_empty());
+    };
+    publish("before", HOUR_MS);
+    assert!(fixture.poll("workers", "jobs", 1).is_empty());
+
+    clock.sleep(DAY / 3);
+    // The brokers have probably not compared their clocks yet.
+    publish("after", HOUR_MS);
+    finish("before");
+    clock.jump(50 * MINUTE);
+    assert!(fixture.poll("workers", "jobs", 1).is_empty());
+    clock.jump(10 * MINUTE);
+    finish("after");
+}
+
+#[test]
+fn one_broker_counts_a_sleep_toward_delays() {
+    delays_last_their_duration_around_a_sleep(&Fixture::standalone());
+}
+
+#[test]
+fn three_zones_count_a_sleep_toward_delays() {
+    delays_last_their_duration_around_a_sleep(&Fixture::zones());
+}
+
+#[test]
+fn delay_of_the_rust_client_does_not_depend_on_its_clock() {
+    // The client stays on the clock of the system.
+    for broker_ahead_ms in [TWO_DAYS_MS, -TWO_DAYS_MS] {
+        let fixture = Fixture::standalone();
+        let clock = fixture.cluster.clock;
+        (fixture.cluster.brokers[0].clock).set_wall_error_ms(broker_ahead_ms);
+        wait::until("the step is noticed", || {
+            !clock_problems(&fixture).is_empty()
+        });
+        clock.jump(20 * MINUTE);
+        clock.advance_until("the step is adopted", || {
+            !clock_problems(&fixture).concat().contains("has a clock")
+        });
+        fixture.create_topic("jobs", 1, json!({}));
+        block_on(async {
+            let client = connect(&fixture.broker().kafka_address()).await;
+            let settings = ProducerSettings {
+                codec: Codec::Zstd,
+                ..ProducerSettings::default()
+            };
+            let producer = Producer::start(client, settings);
+            let delayed = |delay_ms| ProducerRecord {
+                value: Some(b"later"),
+                delay_ms: Some(delay_ms),
+                ..ProducerRecord::to("jobs")
+            };
+            producer.publish(&delayed(3_600_000)).await.unwrap();
+            for too_long_ms in [DAY.as_millis() as u64, u64::MAX] {
+                producer.publish(&delayed(too_long_ms)).await.unwrap_err();
+            }
+        });
+        assert!(fixture.poll("workers", "jobs", 1).is_empty());
+        clock.jump(50 * MINUTE);
+        assert!(fixture.poll("workers", "jobs", 1).is_empty());
+        clock.jump(10 * MINUTE);
+        let messages = fixture.lease("workers", "jobs", 1);
+        assert_eq!(payloads(&messages), ["later"]);
+        // A forwarded copy must not be delayed again.
+        assert!(!messages[0].to_string().contains("corelog.delay-ms"));
+    }
 }
 
 #[test]

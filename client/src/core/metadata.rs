@@ -57,6 +57,8 @@ pub struct TopicMetadata {
     pub partitions: BTreeMap<i32, PartitionMetadata>,
     /// The table that producers must use, if the topic has chosen a partitioner or has grown with a cutover.
     pub slot_table: Option<SlotTable>,
+    /// The size in bytes above which a value belongs in the object store, if the topic sets `corelog.inline.max.bytes`.
+    pub inline_bytes_max: Option<usize>,
 }
 
 /// Returns `None` if the topic has no table, or an inconsistent one.
@@ -158,6 +160,7 @@ impl Metadata {
                 is_internal: topic.is_internal,
                 partitions,
                 slot_table: slot_table(topic),
+                inline_bytes_max: topic.inline_bytes_max.try_into().ok(),
             };
             self.topics.insert(name.to_string(), metadata);
         }

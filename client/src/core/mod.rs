@@ -36,7 +36,7 @@ pub use metadata::{BrokerAddress, Metadata, PartitionMetadata, TopicMetadata};
 pub use payload::{PayloadError, PayloadErrorKind, StoredPayload};
 pub use prepared_batch::{BatchStamp, PreparedBatch};
 #[cfg(any(feature = "monoio", feature = "tokio"))]
-pub(crate) use producer::BATCH_BYTES_MAX;
+pub(crate) use producer::{BATCH_BYTES_MAX, INLINE_SETTING};
 pub use producer::{
     BatchOutcome, Durability, EnqueueError, MESSAGE_ID_HEADER, MessageId, Outcome, OutgoingProduce,
     ProducerCore, ProducerRecord, ProducerSettings, PublishError, PublishFailure, PublishId,

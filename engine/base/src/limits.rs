@@ -19,8 +19,8 @@ pub const BATCH_BYTES_DEFAULT: usize = (1 << 20) + 12;
 /// Longest value of a topic setting, in bytes: the longest string in non-flexible Kafka messages.
 pub const SETTING_VALUE_BYTES_MAX: usize = i16::MAX as usize;
 
-/// Largest record published over HTTP (key, value and headers), in bytes.
-pub const INLINE_BYTES_MAX: usize = 256 << 10;
+/// The default and the maximum of `corelog.inline.max.bytes` in version 0.1.0, in bytes.
+pub const INLINE_BYTES_V0_1: usize = 256 << 10;
 
 /// Longest topic name, in bytes (Kafka's own limit).
 pub const TOPIC_NAME_BYTES_MAX: usize = 249;

@@ -112,7 +112,7 @@ rejections! {
     /// The request timed out, and its outcome is unknown.
     RequestTimedOut, 7, 504, "request_timed_out", Later, "the request timed out; a publish may or may not have been stored";
     /// A batch or record exceeds the size limit.
-    MessageTooLarge, 10, 413, "message_too_large", Never, "the batch exceeds the topic's max.message.bytes, or a record published over HTTP exceeds 256 KiB";
+    MessageTooLarge, 10, 413, "message_too_large", Never, "the batch exceeds the topic's max.message.bytes; raise that, or set corelog.inline.max.bytes on the topic so that larger payloads go to the object store (not from Kafka producers, or in JSON)";
     /// The metadata of a committed offset exceeds the size limit.
     OffsetMetadataTooLarge, 12, 413, "offset_metadata_too_large", Never, "the metadata of a committed offset exceeds 4096 bytes, or that of all offsets of the group exceeds 16 MiB; commit less metadata";
     /// The coordinator is still replaying its log.
@@ -296,7 +296,7 @@ rejections! {
     /// The broker did not issue the receipt to this group.
     InvalidReceipt, 42, 400, "invalid_receipt", Never, "the receipt was not issued to this group; send it exactly as it was fetched";
     /// A delay is malformed or too long.
-    InvalidDelay, 87, 400, "invalid_delay", Never, "a delay must be at most 30 days and at most 90% of the topic's retention.ms, a delayed record smaller than 31 MiB, and corelog.deliver-at must be a Unix time in decimal milliseconds; shorten the delay, or raise retention.ms";
+    InvalidDelay, 87, 400, "invalid_delay", Never, "a delay must be at most 30 days and at most 90% of the topic's retention.ms, a delayed record smaller than 31 MiB, and corelog.delay-ms and corelog.deliver-at must be decimal milliseconds; shorten the delay, or raise retention.ms";
     /// A lease duration is outside the limits.
     InvalidLease, 42, 400, "invalid_lease", Never, "lease_ms must be between 100 ms and 1 h";
     /// The lease cannot be extended any further.

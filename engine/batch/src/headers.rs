@@ -41,6 +41,9 @@ const UNIQUE_COUNT: usize = MESSAGE_HEADERS.len() + DELIVERY_HEADERS.len();
 pub const MESSAGE_ID: &str = "corelog.message-id";
 /// The time before which share groups do not deliver the message.
 pub const DELIVER_AT: &str = "corelog.deliver-at";
+/// Set by a producer: the milliseconds for which share groups do not deliver the message. The broker stores [`DELIVER_AT`]
+/// instead, so the producer's clock does not matter.
+pub const DELAY_MS: &str = "corelog.delay-ms";
 
 /// Set by a producer on a record without a value, to publish an uploaded payload ([`crate::payload`]).
 pub const UPLOAD_ID: &str = "corelog.upload-id";
@@ -218,6 +221,27 @@ pub fn without_repeats<'a>(
             remaining[index] == 0
         })
     })
+}
+
+/// The end of the [`DELAY_MS`] of a record that arrives at `received_ms`. `u64::MAX` if the header is malformed.
+pub fn delay_end_ms<'a>(
+    headers: impl Iterator<Item = HeaderRef<'a>>,
+    received_ms: u64,
+) -> Option<u64> {
+    let delay = headers.filter(|header| header.key == DELAY_MS.as_bytes());
+    let delay_ms = delay.last()?.value.and_then(number).unwrap_or(u64::MAX);
+    Some(received_ms.saturating_add(delay_ms))
+}
+
+/// The delivery time of a record that arrives at `received_ms`: 0 without a delay, and `u64::MAX` if a header is malformed.
+pub fn delivery_time_ms<'a>(
+    headers: impl Iterator<Item = HeaderRef<'a>> + Clone,
+    received_ms: u64,
+) -> u64 {
+    let absolute = (headers.clone())
+        .filter(|header| header.key == DELIVER_AT.as_bytes())
+        .map(|header| header.value.and_then(number).unwrap_or(u64::MAX));
+    (delay_end_ms(headers, received_ms).or_else(|| absolute.max())).unwrap_or(0)
 }
 
 /// The id in the [`MESSAGE_ID`] header. A value that is null or not UTF-8 is not an id.

@@ -8,7 +8,8 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::headers::{self, OBJECT, UPLOAD_ID};
+use crate::NO_TIMESTAMP;
+use crate::headers::{self, DELAY_MS, DELIVER_AT, OBJECT, UPLOAD_ID};
 use crate::{
     BatchBuilder, BatchError, BatchHeader, BatchOptions, BuildError, HeaderRef, RecordError,
     RecordRef, record_refs,
@@ -136,7 +137,7 @@ fn own_headers<'a>(
     record: &RecordRef<'a>,
 ) -> impl Iterator<Item = HeaderRef<'a>> + Clone + use<'a> {
     headers::without_forwarded(record.headers.clone())
-        .filter(|header| header.key != OBJECT.as_bytes())
+        .filter(|header| header.key != OBJECT.as_bytes() && header.key != DELAY_MS.as_bytes())
 }
 
 /// Checks the headers of one record of a producer, and returns its upload.
@@ -161,7 +162,8 @@ pub fn check_for_storage(record: &RecordRef<'_>) -> Result<Option<PayloadRef>, R
 }
 
 /// Re-encodes a producer's batch, without compression, so that it has no header that only a broker may set, and its
-/// uploads become references. `body` is the decompressed body. Returns the batch and the references.
+/// uploads become references. A [`DELAY_MS`] becomes a delivery time, counted from `received_ms`, which is also the timestamp
+/// of such a record if it has none. `body` is the decompressed body. Returns the batch and the references.
 ///
 /// # Errors
 /// [`RecordError::Upload`] for an invalid upload, [`RecordError::ForwardedReference`] for a record that would lose its
@@ -170,6 +172,7 @@ pub fn rewrite_for_storage(
     header: &BatchHeader,
     body: &[u8],
     batch_bytes_max: usize,
+    received_ms: u64,
 ) -> Result<(Bytes, Vec<PayloadRef>), BatchError> {
     let mut builder = BatchBuilder::new(BatchOptions {
         batch_bytes_max,
@@ -203,9 +206,22 @@ pub fn rewrite_for_storage(
             key: OBJECT.as_bytes(),
             value: Some(stored.1.as_bytes()),
         });
-        let kept = own_headers(&record).filter(|header| !is_upload(header));
-        let timestamp_ms = record.timestamp_ms(header);
-        let appended = builder.append_with(timestamp_ms, record.key, value, kept.chain(added));
+        let delay_end = headers::delay_end_ms(record.headers.clone(), received_ms);
+        let delay_end = delay_end.map(|time_ms| time_ms.to_string());
+        let deliver_at = delay_end.as_ref().map(|text| HeaderRef {
+            key: DELIVER_AT.as_bytes(),
+            value: Some(text.as_bytes()),
+        });
+        let is_replaced = |header: &HeaderRef<'_>| {
+            is_upload(header) || (delay_end.is_some() && header.key == DELIVER_AT.as_bytes())
+        };
+        let kept = own_headers(&record).filter(|header| !is_replaced(header));
+        let timestamp_ms = match record.timestamp_ms(header) {
+            NO_TIMESTAMP if delay_end.is_some() => received_ms.cast_signed(),
+            timestamp_ms => timestamp_ms,
+        };
+        let headers = kept.chain(added).chain(deliver_at);
+        let appended = builder.append_with(timestamp_ms, record.key, value, headers);
         appended.map_err(|error| match error {
             BuildError::Full { bytes_with, .. } => BatchError::TooLarge {
                 batch_bytes: bytes_with,

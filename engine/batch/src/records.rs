@@ -439,6 +439,8 @@ pub struct RecordScan {
     pub null_keys: u32,
     /// The latest [`DELIVER_AT`] header in milliseconds; 0 without one, and `u64::MAX` if one is malformed.
     pub deliver_at_ms_max: u64,
+    /// Whether a record has the header [`headers::DELAY_MS`].
+    pub has_relative_delays: bool,
     /// Whether a record has the header [`crate::headers::UPLOAD_ID`].
     pub has_uploads: bool,
     /// Offset delta of the first record with a header that only a broker may set.
@@ -461,6 +463,7 @@ pub fn scan_records(header: &BatchHeader, body: &[u8]) -> Result<RecordScan, Bat
         max_timestamp_offset_delta: 0,
         null_keys: 0,
         deliver_at_ms_max: 0,
+        has_relative_delays: false,
         has_uploads: false,
         reserved_header_at: None,
         header_error: None,
@@ -476,6 +479,7 @@ pub fn scan_records(header: &BatchHeader, body: &[u8]) -> Result<RecordScan, Bat
         let mut bytes = record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
         for HeaderRef { key, value } in record.headers.clone() {
             bytes += key.len() + value.map_or(0, <[u8]>::len);
+            scan.has_relative_delays |= key == headers::DELAY_MS.as_bytes();
             scan.has_uploads |= key == headers::UPLOAD_ID.as_bytes();
             if headers::is_reserved(key) {
                 scan.reserved_header_at.get_or_insert(record.offset_delta);

@@ -709,9 +709,10 @@ impl MetadataRecord {
         match self {
             Self::Unsupported { level } => *level,
             Self::TopicCreated(created) if created.name == TEST_LEVEL_TOPIC => FeatureLevel::TEST,
-            Self::TopicCreated(TopicCreated { settings, .. })
-            | Self::TopicChanged { settings, .. } => settings.min_feature_level(),
+            Self::TopicCreated(created) => created.settings.min_feature_level(),
             Self::TopicRestored(restored) => restored.topic.settings.min_feature_level(),
+            Self::TopicChanged { settings, .. } => settings.min_feature_level(),
+            Self::SlotsMoved(moved) => moved.settings.min_feature_level(),
             Self::GroupConfigChanged(change)
                 if (change.values.iter())
                     .any(|(name, _)| name == crate::GroupSetting::RetentionWait.name()) =>

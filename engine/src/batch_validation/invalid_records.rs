@@ -89,10 +89,6 @@ fn check_record(
     if timestamp_ms != NO_TIMESTAMP {
         rules.check_timestamps(timestamp_ms, timestamp_ms)?;
     }
-    let delays = record
-        .headers
-        .clone()
-        .filter(|header| header.key == headers::DELIVER_AT.as_bytes());
-    let times_ms = delays.map(|header| header.value.and_then(headers::number).unwrap_or(u64::MAX));
-    rules.check_delay(times_ms.max().unwrap_or(0), core::iter::once(bytes))
+    let time_ms = headers::delivery_time_ms(record.headers.clone(), rules.received.0);
+    rules.check_delay(time_ms, core::iter::once(bytes))
 }

@@ -3,10 +3,10 @@
 //! Invariants:
 //! 1. At most [`CONFIRMATIONS_MAX`] pins wait for the store.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::convert::Infallible;
 
 use bytes::Bytes;
 use corelog_batch::BatchHeader;
@@ -22,6 +22,7 @@ use super::{
 };
 use crate::ids::{LeaderEpoch, Offset, RequestId, TenantId, TopicId};
 use crate::invariants::{Checker, invariant};
+use crate::metadata::MetadataRecord;
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::state_log::{
@@ -80,7 +81,8 @@ impl StateMachine for Catalog {
     type Response = ObjectResponse;
     type Call = CatalogCall;
     type CallResponse = CallResponse;
-    type Effect = Infallible;
+    /// A record to propose.
+    type Effect = Box<MetadataRecord>;
 
     fn replay(&mut self, header: &BatchHeader, batch: &Bytes) -> Result<Replayed, String> {
         self.table.replay(header, batch)
@@ -208,8 +210,10 @@ impl Catalog {
             expires_at_ms: cx.now.wall.0.saturating_add(cx.config.object_url_ttl_ms),
             state: ObjectState::Open,
             pins: Vec::new(),
+            leaves_settings: Some(true),
         };
         if let Some(existing) = self.table.get(id) {
+            object.leaves_settings = existing.leaves_settings;
             object.expires_at_ms = existing.expires_at_ms;
             if object != *existing {
                 return Err(Rejection::UploadExpired);
@@ -401,6 +405,7 @@ impl Catalog {
                 expires_at_ms: 0,
                 state: ObjectState::Pinned,
                 pins: Vec::new(),
+                leaves_settings: None,
             },
         };
         if cx.image.topic(object.topic).is_none() {

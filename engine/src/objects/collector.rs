@@ -9,6 +9,7 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use super::calls::{CallResponse, CallResult, CatalogCall};
+use super::opt_in::OptIn;
 use super::probes::Probes;
 use super::table::{Object, Pin, Table};
 use super::{
@@ -37,6 +38,7 @@ pub(super) struct Collector {
     unpolled: BTreeSet<PartitionId>,
     polls: BTreeMap<u64, PartitionId>,
     probes: Probes,
+    opt_in: OptIn,
     check: Check,
     deletion: Option<Deletion>,
     sweep: Sweep,
@@ -110,6 +112,7 @@ impl Collector {
             self.bounds
                 .retain(|_, cached| core::mem::take(&mut cached.is_requested));
             self.probes.start_pass();
+            self.opt_in.start_pass();
         }
         let ids = Vec::from_iter(table.after(self.cursor).map(|(id, _)| id).take(VISITS_MAX));
         let mut deleted = Vec::new();
@@ -118,6 +121,7 @@ impl Collector {
                 break;
             }
             self.cursor = Some(id);
+            self.opt_in.visit(id, table, cx);
             self.visit(id, table, cx);
             let object = table
                 .get(id)

@@ -15,6 +15,7 @@ mod calls;
 mod catalog;
 mod collector;
 mod operation;
+mod opt_in;
 mod probes;
 mod table;
 

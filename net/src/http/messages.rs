@@ -23,7 +23,7 @@ use corelog_batch::{
     HeaderRef, Record, RecordHeaders, headers, records,
 };
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
-use corelog_engine::limits::{BATCH_DECOMPRESSED_BYTES_MAX, INLINE_BYTES_MAX};
+use corelog_engine::limits::BATCH_DECOMPRESSED_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::share::LeasedRange;
 use serde::{Serialize, Serializer};
@@ -125,9 +125,10 @@ impl Content<'_> {
     }
 
     /// Whether text is returned as base64 if escapes would double its size. A control character takes six
-    /// bytes in JSON. This does not apply to anything that can be published over HTTP.
+    /// bytes in JSON.
     fn avoids_escapes(&self) -> bool {
-        self.bytes() > INLINE_BYTES_MAX
+        const ESCAPED_BYTES_MAX: usize = 256 << 10;
+        self.bytes() > ESCAPED_BYTES_MAX
     }
 
     /// The size of the content in JSON. It is up to a third too low for base64, which is not detected.

@@ -5,7 +5,7 @@
 //! and an idempotent producer's message without `partition` and `sequence`. The error detail
 //! identifies the message.
 //!
-//! Other errors reject only the affected message: a record larger than `INLINE_BYTES_MAX`, an
+//! Other errors reject only the affected message: a record that exceeds `max.message.bytes`, an
 //! unknown partition, a timestamp too far in the future, or no key in a compacted topic.
 //! With a producer id, a rejected message
 //! leaves a sequence gap, so all later messages for that partition in the request are rejected with
@@ -32,6 +32,7 @@ use corelog_api::publish::{Headers, PublishHeader, PublishMessage, PublishReques
 use corelog_api::{Field, Text};
 use corelog_batch::headers::{DELIVER_AT, MESSAGE_ID};
 use corelog_engine::ids::Producer;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use serde::Deserialize;
 
 use super::problem::Problem;
@@ -106,14 +107,26 @@ fn single_message<'a>(
     }
 }
 
-/// The bytes that the key, the headers and the id add to the record. For a delay, this is an upper bound.
-pub fn parameter_bytes(parameters: &MessageParameters) -> usize {
+/// The error for a message that takes at least `bytes`, and does not fit a batch.
+pub fn message_too_large(bytes: u64, batch_bytes_max: usize) -> DetailedRejection {
+    let detail = format!(
+        "the message takes at least {bytes} bytes, but the topic's max.message.bytes is {batch_bytes_max}; raise that, or set \
+         corelog.inline.max.bytes on the topic so that larger raw bodies go to the object store (object_store_url)"
+    );
+    DetailedRejection::new(Rejection::MessageTooLarge, detail)
+}
+
+/// An upper bound of the bytes that the batch of a raw publish has besides the payload.
+pub fn batch_overhead_bytes(parameters: &MessageParameters) -> usize {
+    /// The fields of the record, and the lengths of the headers that the broker adds.
+    const FIELDS_BYTES_MAX: usize = 60;
+    const HEADER_LENGTHS_BYTES_MAX: usize = 10;
     const GENERATED_ID_BYTES: usize = 32;
     const TIME_BYTES_MAX: usize = 20;
     let headers: usize = parameters
         .headers
         .iter()
-        .map(|(name, value)| name.len() + value.len())
+        .map(|(name, value)| name.len() + value.len() + HEADER_LENGTHS_BYTES_MAX)
         .sum();
     let id = MESSAGE_ID.len()
         + parameters
@@ -124,5 +137,6 @@ pub fn parameter_bytes(parameters: &MessageParameters) -> usize {
         .delay_ms
         .or(parameters.deliver_at_ms)
         .map_or(0, |_| DELIVER_AT.len() + TIME_BYTES_MAX);
-    parameters.message_key.as_ref().map_or(0, String::len) + headers + id + delay
+    let key = parameters.message_key.as_ref().map_or(0, String::len);
+    corelog_batch::HEADER_BYTES + FIELDS_BYTES_MAX + key + headers + id + delay
 }

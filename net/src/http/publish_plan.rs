@@ -6,8 +6,8 @@
 //! 2. Messages for the same partition keep their order, within and across batches.
 //! 3. With a producer id, the records of a batch have consecutive sequence numbers, and no message
 //!    is included after a rejected message for the same partition.
-//! 4. No record exceeds the inline limit and no batch exceeds the topic's limit, measured as in the
-//!    engine. The engine therefore never rejects a batch because of one oversized message.
+//! 4. No batch exceeds the topic's limit, measured as in the engine.
+//!    The engine therefore never rejects a batch because of one oversized message.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,8 +31,11 @@ use corelog_engine::time::Wall;
 use super::body::{BytesFieldError, DecodedField, decode_bytes_field};
 use super::limits::MESSAGE_ID_BYTES_MAX;
 use super::problem::Problem;
-use super::publish::PublishBody;
+use super::publish::{PublishBody, message_too_large};
 use super::{MESSAGE_ID_HEADER, RESERVED_HEADER_PREFIX};
+
+/// The size up to which a batch is filled, even if the topic allows larger ones. A larger message gets a batch of its own.
+const FILLED_BYTES_MAX: usize = 8 << 20;
 
 /// The topic configuration and broker state needed to build batches.
 #[derive(Clone, Debug)]
@@ -43,8 +46,6 @@ pub struct PublishContext {
     pub routing: Option<KeyRouting>,
     /// The topic's maximum batch size, in bytes.
     pub batch_bytes_max: usize,
-    /// Maximum size of an inline record (key, payload, headers and id), in bytes.
-    pub inline_bytes_max: usize,
     /// Whether every message must have a key, because the topic is compacted or has a deduplication window.
     pub requires_keys: bool,
     /// The current time, used for messages without a timestamp.
@@ -368,7 +369,7 @@ pub(super) fn decode_field<'f>(
     })
 }
 
-/// Returns a rejection if the record's partition, key, size, delay or timestamp is invalid.
+/// Returns a rejection if the record's partition, key, delay or timestamp is invalid.
 fn check_record(record: &Record<'_>, context: &PublishContext) -> Option<DetailedRejection> {
     let rejection = |rejection, detail| Some(DetailedRejection { rejection, detail });
     if record.partition >= context.partitions.get() {
@@ -393,17 +394,6 @@ fn check_record(record: &Record<'_>, context: &PublishContext) -> Option<Detaile
         let detail =
             "message_key is required, because the topic is compacted or has a deduplication window";
         return rejection(Rejection::InvalidRecord, detail.to_owned());
-    }
-    let content_bytes = record.content_bytes();
-    if content_bytes > context.inline_bytes_max {
-        return rejection(
-            Rejection::MessageTooLarge,
-            format!(
-                "message size of {content_bytes} bytes (key, payload, headers and id) exceeds \
-                 the inline limit of {} bytes; upload the payload, or publish it as a raw body",
-                context.inline_bytes_max
-            ),
-        );
     }
     if record.delay_ms > context.delay_ms_max {
         return rejection(
@@ -477,6 +467,7 @@ impl PartitionWriter {
         };
         if let Some(open) = &mut self.open
             && open.next_sequence == record.sequence
+            && open.builder.bytes() + record.content_bytes() <= FILLED_BYTES_MAX
             && append_to(&mut open.builder).is_ok()
         {
             open.add(index);
@@ -553,9 +544,11 @@ fn batch_options(
 fn build_error_to_rejection(error: BuildError) -> DetailedRejection {
     let rejection = match error {
         BuildError::Timestamp { .. } => Rejection::InvalidTimestamp,
-        BuildError::Full { .. } | BuildError::Empty | BuildError::Compress { .. } => {
-            Rejection::MessageTooLarge
-        }
+        BuildError::Full {
+            bytes_with,
+            batch_bytes_max,
+        } => return message_too_large(bytes_with as u64, batch_bytes_max),
+        BuildError::Empty | BuildError::Compress { .. } => Rejection::MessageTooLarge,
     };
     DetailedRejection {
         rejection,

@@ -6,7 +6,6 @@ use base64::Engine as _;
 use bytes::Bytes;
 use corelog_api::dead_letters as api;
 use corelog_engine::ids::{Offset, PartitionIndex};
-use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::share::{
     DeadLetterFilter, REDRIVE_KEY_BYTES_MAX, RedriveId, RedriveProgress, RedriveState,
@@ -59,19 +58,13 @@ pub fn validate_redrive(body: api::RedriveRequest) -> Result<RedriveRequest, Pro
 /// Validates the body of `dead-letters:correct`.
 ///
 /// # Errors
-/// 400 if the payload is missing, malformed or longer than [`INLINE_BYTES_MAX`].
+/// 400 if the payload is missing or malformed.
 pub fn validate_correction(body: api::CorrectionRequest<'_>) -> Result<CorrectionRequest, Problem> {
     let decoded =
         decode_field(&body.payload, &body.payload_base64, "payload").map_err(Problem::invalid)?;
     let payload = decoded
         .as_deref()
         .ok_or_else(|| Problem::invalid("payload or payload_base64 is required"))?;
-    if payload.len() > INLINE_BYTES_MAX {
-        return Err(Problem::invalid(format!(
-            "the payload has {} bytes, and the limit is {INLINE_BYTES_MAX}; publish a larger one as a new message",
-            payload.len()
-        )));
-    }
     Ok(CorrectionRequest {
         selection: Selection {
             topic: body.topic,

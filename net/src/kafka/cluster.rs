@@ -108,6 +108,11 @@ pub fn metadata_topic(
             key_hash: table.hash() as i8,
         };
     }
+    if let Some(bytes_max) = topic.settings.inline_bytes_max() {
+        // A value that is within the setting must also fit a batch, together with a typical key and headers.
+        let capacity = topic.settings.max_message_bytes.saturating_sub(1 << 10);
+        response.inline_bytes_max = capacity.min(bytes_max as u32).cast_signed();
+    }
     if include_authorized_operations {
         response.topic_authorized_operations = catalog.operations(topic);
     }

@@ -4,7 +4,7 @@
 use std::io::Write;
 
 use bytes::Bytes;
-use corelog_batch::headers::{OBJECT, UPLOAD_ID};
+use corelog_batch::headers::{DELAY_MS, OBJECT, UPLOAD_ID};
 use corelog_batch::payload::{ObjectId, PayloadRef};
 use corelog_batch::{
     Attributes, BatchBuilder, BatchHeader, BatchLimits, BatchOptions, CRC_COVERS_FROM, Codec,
@@ -43,7 +43,7 @@ pub(super) const TARGETS: &[Target] = &[
         name: "batch_validation",
         run: validate,
         samples: all_samples,
-        dictionary: &[UPLOAD_ID.as_bytes(), OBJECT.as_bytes()],
+        dictionary: &[UPLOAD_ID.as_bytes(), OBJECT.as_bytes(), DELAY_MS.as_bytes()],
         repair: Some(repair),
         // A batch may decompress up to the engine's limit, and doubling a buffer briefly holds both
         // copies.

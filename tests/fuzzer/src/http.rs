@@ -3,7 +3,6 @@
 
 use std::num::NonZeroU32;
 
-use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_engine::metadata::TopicTag;
 use corelog_engine::time::Wall;
 use corelog_net::http::acls::{requested_acls, requested_filters};
@@ -307,7 +306,6 @@ fn publish(body: &[u8]) {
         routing: None,
         partitions: NonZeroU32::MIN.saturating_add(2),
         batch_bytes_max: 1 << 20,
-        inline_bytes_max: INLINE_BYTES_MAX,
         requires_keys: false,
         now: Wall(1_700_000_000_000),
         delay_ms_max: corelog_engine::limits::DELAY_MS_MAX,

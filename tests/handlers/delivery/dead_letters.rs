@@ -320,9 +320,14 @@ fn corrected_dead_letter_keeps_its_identity_and_resumes_its_key() {
             "invalid_request"
         );
     }
-    fixture.post(&path, correction(0, 0));
+    let mut large = correction(0, 0);
+    large["payload"] = json!("1".repeat(2 << 20));
+    assert_eq!(fixture.error(&path, large.clone()), "invalid_request");
+    let payload = "1".repeat(300_000);
+    large["payload"] = json!(payload);
+    fixture.post(&path, large);
     let again = group.lease(1);
-    assert_eq!(payloads(&again), ["1000"]);
+    assert!(payloads(&again) == [payload.as_str()]);
     for field in ["message_id", "message_key", "offset", "first_seen_ms"] {
         assert_eq!(again[0][field], first[0][field], "{field}");
     }

@@ -315,7 +315,7 @@ fn topic_list_is_paginated_and_errors_are_problem_details() {
 fn oversized_message_is_rejected_and_others_are_stored() {
     let mut fixture = Fixture::start();
     fixture.post("/v1/topics", json!({ "name": "t" }));
-    let large = "x".repeat(256 << 10);
+    let large = "x".repeat(1 << 20);
     let response = fixture.publish(
         "t",
         json!([{ "payload": "a" }, { "payload": large }, { "payload": "b" }]),

@@ -7,20 +7,21 @@ use std::io::Cursor;
 use std::time::{Duration, Instant};
 
 use corelog_client::core::{
-    ConsumerSettings, FetchError, Isolation, Message, PayloadErrorKind, ProducerRecord,
-    ProducerSettings, StartAt,
+    ConsumerSettings, Credentials, FetchError, Isolation, Mechanism, Message, PayloadErrorKind,
+    ProducerRecord, ProducerSettings, StartAt,
 };
 use corelog_client::tokio::Tokio;
 use corelog_client::transport::{
-    ClientError, Consumer, Runtime, ShareConsumer, TransactionSettings, TransactionalProducer,
-    Worker,
+    Client, ClientError, ClientSettings, Consumer, Producer, Runtime, ShareConsumer,
+    TransactionSettings, TransactionalProducer, Worker,
 };
 use corelog_client::wire::ErrorCode;
 use corelog_harness::wait;
 use corelog_steps::native_client::payloads::{
     WAIT_MS, commit, connect, first_value, member, next, producer, publish, record, share_settings,
 };
-use corelog_steps::payloads::{LARGE_BYTES, sample};
+use corelog_steps::payloads::{LARGE_BYTES, assert_refers_to, sample};
+use corelog_steps::security::{OPERATOR, password};
 use serde_json::json;
 
 use super::Fixture;
@@ -130,6 +131,41 @@ async fn small_and_large_values_keep_their_order<R: Runtime>() {
     );
     let offsets = <[_; 3]>::from(receipts).map(|receipt| receipt.unwrap().offset);
     assert_eq!(offsets, [Some(8), Some(9), Some(7)]);
+}
+
+#[test]
+fn only_a_topic_that_opts_in_gets_references_even_if_its_settings_are_hidden() {
+    let fixture = Fixture::start(Setup::standalone());
+    let secured = &fixture.secured;
+    secured.create_topic(OPERATOR, "default", 1);
+    secured.create_user("default", "bob", "user");
+    secured.allow("default", "bob", "write", "topic", "*");
+    let body = sample(LARGE_BYTES, 1);
+    on_tokio(async {
+        let settings = ClientSettings {
+            credentials: Some(Credentials::new(Mechanism::Plain, "bob", &password("bob"))),
+            ..ClientSettings::default()
+        };
+        let client = Client::<Tokio>::connect(&secured.bootstrap(), settings).await;
+        let producer = Producer::start(client.unwrap(), ProducerSettings::default());
+        let publish = async |topic, value: &[u8]| {
+            let record = ProducerRecord {
+                topic,
+                ..record(value)
+            };
+            producer.publish(&record).await
+        };
+        publish("default", &body).await.unwrap();
+        for size in [2 << 20, 33 << 20] {
+            let error = publish("default", &vec![0; size]).await.unwrap_err();
+            let error = error.to_string();
+            assert!(error.contains("set corelog.inline.max.bytes"), "{error}");
+        }
+        assert!(fixture.objects().is_empty());
+        publish("videos", &body).await.unwrap();
+    });
+    assert!(first_value(&fixture, "default") == body);
+    assert_refers_to(&fixture.message("videos", 0), &body);
 }
 
 #[test]

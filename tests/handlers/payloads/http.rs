@@ -73,10 +73,7 @@ fn raw_bodies_above_the_inline_limit_are_stored_by_reference() {
         }
     }
     let inline = json!({ "messages": [{ "payload": "x".repeat(LARGE_BYTES) }] });
-    assert_eq!(
-        error(&fixture.post("topics/videos/messages:publish", inline)),
-        "message_too_large"
-    );
+    fixture.call("topics/videos/messages:publish", inline);
     let misdirected = fixture.send(
         "POST",
         "/v1/topics/videos/messages:publish?partition=9",
@@ -85,9 +82,44 @@ fn raw_bodies_above_the_inline_limit_are_stored_by_reference() {
     );
     assert_eq!(error(&misdirected), "unknown_topic_or_partition");
     assert_eq!(fixture.objects().len(), 4);
-    // This payload is within the default of the setting, but its record is not.
+    // This payload is within both settings, but its batch is not.
+    let settings = json!({ "corelog.inline.max.bytes": "2000000", "max.message.bytes": "5000" });
+    let change = json!({ "settings": settings });
+    (fixture.secured).change("PATCH", "/v1/topics/videos", &change);
+    success(&fixture.publish_raw("videos", &sample(4_990, 0)));
+    assert_eq!(fixture.objects().len(), 5);
+}
+
+#[test]
+fn default_topic_stores_what_fits_a_batch_inline_and_refuses_the_rest() {
+    let fixture = Fixture::start(Setup::standalone());
     fixture.secured.create_topic(OPERATOR, "default", 1);
-    success(&fixture.publish_raw("default", &sample(256 << 10, 0)));
+    let publish_json = |payload: &str| {
+        let body = json!({ "messages": [{ "payload": payload }] });
+        fixture.post("topics/default/messages:publish", body)
+    };
+    let publish_chunked = |payload: &str| {
+        let mut connection = fixture.connect();
+        let path = "/v1/topics/default/messages:publish";
+        connection.start_upload(path).unwrap();
+        connection.finish_upload(payload.as_bytes()).unwrap()
+    };
+    let publish_raw = |payload: &str| fixture.publish_raw("default", payload.as_bytes());
+    let interfaces: [&dyn Fn(&str) -> _; 3] = [&publish_json, &publish_chunked, &publish_raw];
+    let fitting = "x".repeat(1_048_000);
+    for (offset, publish) in (0..).zip(interfaces) {
+        success(&publish(&fitting));
+        assert!(fixture.message("default", offset)["payload"] == fitting);
+        let refused = publish(&"x".repeat(1_049_000));
+        assert_eq!(error(&refused), "message_too_large");
+        let detail = refused.json().unwrap()["detail"].to_string();
+        assert!(detail.contains("set corelog.inline.max.bytes"), "{detail}");
+    }
+    assert!(fixture.objects().is_empty());
+
+    let body = sample(2 << 20, 1);
+    success(&fixture.publish("default", &fixture.upload("default", &body)));
+    assert_refers_to(&fixture.message("default", 3), &body);
 }
 
 #[test]

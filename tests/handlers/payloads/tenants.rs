@@ -19,8 +19,8 @@ fn start(setup: Setup) -> Fixture {
     let mut fixture = Fixture::start(setup);
     fixture.secured.create_tenant("shop");
     fixture.secured.create_user("shop", "alice", "admin");
-    fixture.secured.create_topic("alice", "videos", 1);
     fixture.user = "alice";
+    fixture.create_videos();
     fixture
 }
 

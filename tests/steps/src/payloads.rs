@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::deployment::Deployment;
 use crate::security::{OPERATOR, Secured, Setup};
 
-/// A size above the default of `corelog.inline.max.bytes`.
+/// A size above the `corelog.inline.max.bytes` of the topic `videos`, and below the default of `max.message.bytes`.
 pub const LARGE_BYTES: usize = 300_000;
 
 /// Returns `size` bytes that depend on `seed` and do not repeat at a power of two.
@@ -111,12 +111,23 @@ impl<D: Deployment> Fixture<D> {
 
     fn start_in(setup: Setup<D>, directory: Scratch) -> Self {
         let secured = setup.start();
-        secured.create_topic(OPERATOR, "videos", 1);
-        Self {
+        let fixture = Self {
             secured,
             user: OPERATOR,
             directory,
-        }
+        };
+        fixture.create_videos();
+        fixture
+    }
+
+    /// Creates the topic `videos`, which stores large payloads by reference, in the tenant of the current user.
+    pub fn create_videos(&self) {
+        let settings = json!({ "corelog.inline.max.bytes": "262144" });
+        let topic = json!({ "name": "videos", "partitions": 1, "settings": settings });
+        self.secured.call(self.user, "POST", "/v1/topics", &topic);
+        (self.secured).wait_everywhere(self.user, "/v1/topics/videos", |topic| {
+            topic["partition_states"][0]["high_watermark"].is_u64()
+        });
     }
 
     /// The files of all payloads in the store, including incomplete ones.

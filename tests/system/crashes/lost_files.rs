@@ -329,7 +329,7 @@ fn append_events(fixture: &Fixture, count: i64, value_bytes: usize) {
 fn create_topics(fixture: &Fixture) {
     let settings = json!({ "segment.bytes": "65536", "retention.ms": "-1" });
     fixture.create_topic("events", PARTITIONS, settings);
-    fixture.create_topic("orders", 1, json!({}));
+    fixture.create_topic("orders", 1, json!({ "corelog.inline.max.bytes": "262144" }));
     fixture.create_topic("jobs", 1, json!({}));
 }
 

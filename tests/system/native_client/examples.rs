@@ -11,6 +11,8 @@ use crate::runtimes::on_tokio;
 fn every_example_runs_against_a_fresh_broker() {
     let broker = crate::native_client::start_broker();
     on_tokio(corelog_steps::native_client::create_topic::<Tokio>(&broker));
+    let opt_in = "corelog topic alter orders -c corelog.inline.max.bytes=256KiB";
+    crate::readme::run(opt_in, &broker.kafka_address());
     let examples = binary().unwrap().with_file_name("examples");
     for (name, expected) in [
         ("topics", "partition 1: offsets 0 to 0"),

@@ -31,7 +31,10 @@ fn start(arguments: Vec<String>, setup: Option<String>) -> Broker {
         ..Options::default()
     };
     let broker = Broker::start(options).unwrap();
-    run("corelog topic create videos", &broker.kafka_address());
+    run(
+        "corelog topic create videos -c corelog.inline.max.bytes=256KiB",
+        &broker.kafka_address(),
+    );
     broker
 }
 

@@ -354,6 +354,7 @@ fn added_partition_keeps_one_replica_per_zone_on_live_brokers() {
         is_internal: false,
         partitions: partitions.into(),
         slot_table: None,
+        inline_bytes_max: None,
     };
     let brokers = BTreeMap::from(brokers);
     let replicas = [3, 4, 5].map(|leader| replicas_led_by(leader, &topic, &brokers).unwrap());

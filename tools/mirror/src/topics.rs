@@ -16,6 +16,8 @@ use crate::{Mirror, Pair, Plan};
 const LOCAL_SETTINGS: [&str; 3] = [SOURCE_SETTING, "corelog.durability", "corelog.leader.zone"];
 /// After the creation, this setting is copied with the partitions, together with the candidates that remain.
 const PARTITIONER_SETTING: &str = "corelog.partitioner";
+/// Only an explicit value is copied. Version 0.1.0 reports a default that would opt the mirror into references.
+const INLINE_SETTING: &str = "corelog.inline.max.bytes";
 const DELETE_TIMEOUT_MS: i32 = 15_000;
 /// The most topics in one request that confirms their candidate partitioners.
 const CONFIRMED_TOPICS_MAX: usize = 1_000;
@@ -67,12 +69,14 @@ async fn sync_settings(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), M
     // Effective values are compared, because the clusters may have different defaults.
     let changes = copied_settings(mirror, &pair.source)
         .filter(|(name, _)| *name != PARTITIONER_SETTING)
-        .filter(|(name, setting)| {
-            pair.target
-                .setting(name)
-                .is_some_and(|value| value != setting.value)
-        })
-        .map(|(name, setting)| (name.as_str(), Some(setting.value.as_str())));
+        .filter_map(|(name, setting)| {
+            let current = pair.target.settings.get(name)?;
+            if name == INLINE_SETTING && setting.is_default {
+                return (!current.is_default).then_some((name.as_str(), None));
+            }
+            let value = setting.value.as_str();
+            (current.value != value).then_some((name.as_str(), Some(value)))
+        });
     let changes = Vec::from_iter(changes);
     if !changes.is_empty() {
         let mut client = mirror.target.client().await;

@@ -56,6 +56,8 @@ pub(crate) use self::record::BATCH_BYTES_MAX;
 pub use self::record::{EnqueueError, ProducerRecord};
 use self::settings::DEDUPLICATION_WINDOW_BATCHES;
 pub use self::settings::ProducerSettings;
+#[cfg(any(feature = "monoio", feature = "tokio"))]
+pub(crate) use self::topic::INLINE_SETTING;
 use self::topic::TopicQueues;
 use super::{Metadata, Rng, backoff_ms};
 
@@ -255,7 +257,7 @@ impl ProducerCore {
         self.topics_by_name.contains_key(name)
     }
 
-    /// The size in bytes above which a value belongs in the object store. The caller performs the
+    /// The size in bytes above which a value belongs in the object store, or `usize::MAX`. The caller performs the
     /// upload; [`ProducerCore::publish`] writes every value inline.
     ///
     /// # Errors

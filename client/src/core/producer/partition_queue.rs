@@ -15,7 +15,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use corelog_batch::headers::{DELIVER_AT, without_forwarded, without_repeats};
+use corelog_batch::headers::{without_forwarded, without_repeats};
 use corelog_batch::{
     BatchBuilder, BatchHeader, BatchOptions, BuildError, HeaderRef, decompress, record_refs,
 };
@@ -558,13 +558,14 @@ fn append_to(
     record: &ProducerRecord<'_>,
     id_header: Option<HeaderRef<'_>>,
 ) -> Result<(), BuildError> {
-    let deliver_at = record.deliver_at_ms.map(|at_ms| at_ms.to_string());
-    let deliver_at = deliver_at.as_ref().map(|text| HeaderRef {
-        key: DELIVER_AT.as_bytes(),
+    let delays = record.delay_headers();
+    let delays = Vec::from_iter(delays.map(|(name, ms)| (name, ms.to_string())));
+    let delays = delays.iter().map(|(name, text)| HeaderRef {
+        key: name.as_bytes(),
         value: Some(text.as_bytes()),
     });
     let headers = without_forwarded(record.headers.iter().copied())
-        .chain(deliver_at)
+        .chain(delays)
         .chain(id_header);
     // A forwarded record may have these headers already, and a broker rejects a repeated one.
     let headers = without_repeats(headers);

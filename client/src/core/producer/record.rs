@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use corelog_batch::headers::DELIVER_AT;
+use corelog_batch::headers::{DELAY_MS, DELIVER_AT};
 use corelog_batch::{HeaderRef, NO_TIMESTAMP};
 use corelog_wire::WireString;
 
@@ -37,7 +37,7 @@ pub struct ProducerRecord<'a> {
     /// Headers.
     pub headers: &'a [HeaderRef<'a>],
     /// The creation time in milliseconds since the Unix epoch. The transport's producer replaces -1
-    /// with the current time.
+    /// with the current time. With `delay_ms`, the broker does.
     pub timestamp_ms: i64,
     /// A message id of 1 to 256 bytes. If `None`, the producer generates one unless its settings
     /// disable that.
@@ -48,6 +48,9 @@ pub struct ProducerRecord<'a> {
     /// Share groups receive the record no earlier than this time, in milliseconds since the Unix epoch
     /// and at most 30 days ahead. Other consumers receive it immediately.
     pub deliver_at_ms: Option<u64>,
+    /// Like `deliver_at_ms`, which it overrides, but in milliseconds from the record's arrival at the
+    /// broker. It does not depend on the clock of this machine.
+    pub delay_ms: Option<u64>,
 }
 
 impl<'a> ProducerRecord<'a> {
@@ -63,6 +66,7 @@ impl<'a> ProducerRecord<'a> {
             message_id: None,
             timeout_ms: None,
             deliver_at_ms: None,
+            delay_ms: None,
         }
     }
 
@@ -80,10 +84,17 @@ impl<'a> ProducerRecord<'a> {
             .iter()
             .map(|header| header.key.len() + length(header.value) + HEADER_FIELDS_BYTES_MAX)
             .sum();
-        let deliver_at = self.deliver_at_ms.map_or(0, |_| {
-            DELIVER_AT.len() + DIGITS_MAX + HEADER_FIELDS_BYTES_MAX
-        });
-        FIELDS_BYTES_MAX + length(self.key) + length(self.value) + headers + deliver_at
+        let delays: usize = self
+            .delay_headers()
+            .map(|(name, _)| name.len() + DIGITS_MAX + HEADER_FIELDS_BYTES_MAX)
+            .sum();
+        FIELDS_BYTES_MAX + length(self.key) + length(self.value) + headers + delays
+    }
+
+    /// The names and values of the headers that delay the record.
+    pub(super) fn delay_headers(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        let headers = [(DELIVER_AT, self.deliver_at_ms), (DELAY_MS, self.delay_ms)];
+        (headers.into_iter()).filter_map(|(name, value)| Some((name, value?)))
     }
 }
 

@@ -40,7 +40,7 @@ pub struct ProducerSettings {
     /// feature is disabled.
     pub codec: Codec,
     /// A larger value is uploaded to the cluster's object store, if it has one. `None` uses the topic's
-    /// `corelog.inline.max.bytes`. Values of up to 1 KiB are always inline.
+    /// `corelog.inline.max.bytes`, without which no value is uploaded. Values of up to 1 KiB are always inline.
     pub inline_bytes_max: Option<usize>,
 }
 

@@ -19,9 +19,8 @@ const SUPPORTED_PARTITIONERS: [&str; 3] = ["murmur2", "auto", "client"];
 /// The topic setting that defines the guarantee of an acknowledgment.
 const DURABILITY_SETTING: &str = "corelog.durability";
 
-/// The topic setting that limits inline values, and its default for producers that cannot read it.
-const INLINE_SETTING: &str = "corelog.inline.max.bytes";
-const INLINE_BYTES_DEFAULT: usize = 256 << 10;
+/// The topic setting that limits inline values. Without it, or with -1, every value is inline.
+pub(crate) const INLINE_SETTING: &str = "corelog.inline.max.bytes";
 
 #[derive(Debug)]
 pub(super) struct TopicQueues {
@@ -49,7 +48,7 @@ impl TopicQueues {
             name: name.into(),
             queues: Vec::new(),
             durability: Durability::Unspecified,
-            inline_bytes_max: INLINE_BYTES_DEFAULT,
+            inline_bytes_max: usize::MAX,
             reserve_bytes_max: 0,
             partition_count: NonZeroU32::MIN,
             unsupported_partitioner: None,
@@ -133,12 +132,11 @@ impl TopicQueues {
     pub fn apply_settings<'s>(&mut self, settings: impl Iterator<Item = (&'s str, &'s str)>) {
         self.durability = Durability::Unspecified;
         self.unsupported_partitioner = None;
+        self.inline_bytes_max = usize::MAX;
         for (name, value) in settings {
             match name {
                 DURABILITY_SETTING => self.durability = Durability::from_name(value),
-                INLINE_SETTING => {
-                    self.inline_bytes_max = value.parse().unwrap_or(INLINE_BYTES_DEFAULT);
-                }
+                INLINE_SETTING => self.inline_bytes_max = value.parse().unwrap_or(usize::MAX),
                 PARTITIONER_SETTING if !SUPPORTED_PARTITIONERS.contains(&value) => {
                     self.unsupported_partitioner = Some(value.into());
                 }

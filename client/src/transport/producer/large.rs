@@ -125,20 +125,17 @@ impl<R: Runtime> Producer<R> {
             on_progress,
             timeout_ms,
         };
-        let upload_id = if self.is_inline(topic, size)? {
-            None
-        } else {
-            self.payloads.upload(&mut upload).await.map_err(failed)?
+        let inline_or = |remedy| match size {
+            size if size > BATCH_BYTES_MAX as u64 => too_large(BATCH_BYTES_MAX as u64, remedy),
+            _ => Ok(None),
         };
-        let Some(upload_id) = upload_id else {
-            return if size > BATCH_BYTES_MAX as u64 {
-                too_large(
-                    BATCH_BYTES_MAX as u64,
-                    " without an object store; set `object_store_url` on the brokers",
-                )
-            } else {
-                Ok(None)
-            };
+        if self.is_inline(topic, size)? {
+            return inline_or(
+                " in the log; set corelog.inline.max.bytes on the topic so that larger payloads go to the object store",
+            );
+        }
+        let Some(upload_id) = self.payloads.upload(&mut upload).await.map_err(failed)? else {
+            return inline_or(" without an object store; set `object_store_url` on the brokers");
         };
         let mut record_headers = record.headers.to_vec();
         record_headers.push(HeaderRef {

@@ -8,7 +8,7 @@ use std::task::Poll;
 use corelog_wire::{ErrorCode, InitProducerIdRequest, Uuid};
 
 use super::state::{Lookup, Shared, State};
-use crate::core::PublishFailure;
+use crate::core::{INLINE_SETTING, PublishFailure};
 use crate::transport::client::Client;
 use crate::transport::error::ClientError;
 use crate::transport::runtime::Runtime;
@@ -224,7 +224,11 @@ async fn refresh_topics<R: Runtime>(
             let reported = reported.iter();
             let reported =
                 reported.filter_map(|(name, value)| Some((name.as_str(), value.as_deref()?)));
-            state.core.set_topic_settings(name, reported);
+            // The metadata has this setting even if the principal may not read the others.
+            let inline = client.metadata().topic(name);
+            let inline = inline.and_then(|topic| Some(topic.inline_bytes_max?.to_string()));
+            let inline = inline.as_deref().map(|bytes| (INLINE_SETTING, bytes));
+            state.core.set_topic_settings(name, reported.chain(inline));
             state.lookups.remove(*name);
         }
     });

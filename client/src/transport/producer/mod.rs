@@ -95,8 +95,8 @@ impl<R: Runtime> Producer<R> {
     /// Enqueues a record, waiting for buffer space and topic metadata if necessary. The returned
     /// [`Delivery`] resolves to the outcome.
     ///
-    /// A value above [`ProducerSettings::inline_bytes_max`], of up to 100 MiB, is first uploaded to the
-    /// cluster's object store. The upload is retried for the delivery timeout, which then starts again.
+    /// A value above [`ProducerSettings::inline_bytes_max`] or the topic's `corelog.inline.max.bytes`, of up to
+    /// 100 MiB, is first uploaded to the cluster's object store. The upload is retried for the delivery timeout, which then starts again.
     /// Concurrent calls for the same key wait for the upload, so they keep their order.
     ///
     /// # Errors

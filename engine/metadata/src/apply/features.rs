@@ -53,12 +53,10 @@ impl Image {
         }
         self.feature_ranges()
             .try_for_each(|(broker, range)| range.check(broker, level))?;
-        if current < FeatureLevel::V0_2 && level >= FeatureLevel::V0_2 {
-            self.pin_isolation_levels();
-        }
         self.feature_level = level;
         let mut parts = vec![Applied::FeatureLevel(level)];
         if current < FeatureLevel::V0_2 && level >= FeatureLevel::V0_2 {
+            self.pin_isolation_levels();
             let topics = self.topics.values();
             let changes =
                 topics.filter_map(|topic| Some((topic.id, topic.settings_after_upgrade()?)));

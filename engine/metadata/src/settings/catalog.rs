@@ -12,8 +12,8 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use corelog_base::limits::{
-    BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, DELAY_MS_MAX, INLINE_BYTES_MAX, LEASE_MS,
-    SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX, TIMESTAMP_AHEAD_MS_DEFAULT,
+    BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, DELAY_MS_MAX, LEASE_MS, SEGMENT_BYTES_DEFAULT,
+    SETTING_VALUE_BYTES_MAX, TIMESTAMP_AHEAD_MS_DEFAULT,
 };
 use corelog_batch::payload::parse_hex;
 
@@ -218,8 +218,8 @@ settings! {
         "Maximum total duration of a lease in milliseconds, including extensions.";
     DeadLettersPerMinuteMax, "corelog.dead_letter.max.per.minute", int(1, 1_000_000, -1),
         "Dead letters per group, partition and minute at which delivery pauses; -1 for no limit.";
-    InlineMaxBytes, "corelog.inline.max.bytes", int(0, INLINE_BYTES_MAX as i64, INLINE_BYTES_MAX as i64),
-        "Largest payload in bytes that a raw HTTP publish and the native client store in the log. Larger ones go to the object store.";
+    InlineMaxBytes, "corelog.inline.max.bytes", int(0, BATCH_BYTES_MAX as i64, -1),
+        "Payload size in bytes, such as 262144, above which a raw HTTP publish, the command line and the Rust client use the object store. Kafka consumers then receive a reference. -1 keeps every payload in the log, up to max.message.bytes.";
     MirrorSource, "corelog.mirror.source", TopicId,
         "The id of the topic in another cluster that this topic mirrors. If set, the topic rejects publishes. Managed by corelog mirror.";
     LeaderZone, "corelog.leader.zone", Zone,

@@ -26,11 +26,11 @@ pub use self::catalog::{Domain, Setting};
 pub use self::cluster::{ClusterConfig, ClusterConfigChange, ConfigSource, StoredConfig};
 pub use self::cluster_catalog::{ClusterSetting, Config};
 pub use self::group::{GroupConfig, GroupSetting};
-use crate::FeatureLevel;
+use crate::features::FeatureLevel;
 use corelog_base::ids::TopicId;
 use corelog_base::limits::{
-    BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, RetentionLimits, SEGMENT_BYTES_DEFAULT,
-    SETTING_VALUE_BYTES_MAX,
+    BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, INLINE_BYTES_V0_1, RetentionLimits,
+    SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX,
 };
 use corelog_base::rejection::{DetailedRejection, Rejection};
 
@@ -350,6 +350,31 @@ impl TopicSettings {
         self.integer(Setting::DeduplicationWindowMs).unsigned_abs()
     }
 
+    /// The value of `corelog.inline.max.bytes`, or `None` if the topic keeps every payload in its log.
+    pub fn inline_bytes_max(&self) -> Option<usize> {
+        usize::try_from(self.integer(Setting::InlineMaxBytes)).ok()
+    }
+
+    /// These settings with the `corelog.inline.max.bytes` that was the default in version 0.1.0.
+    #[must_use]
+    pub fn with_references(&self) -> Self {
+        let mut settings = self.clone();
+        let values = &mut settings.explicit.values;
+        values.insert(Setting::InlineMaxBytes, INLINE_BYTES_V0_1.to_string());
+        settings
+    }
+
+    /// The lowest feature level at which every broker can decode these settings.
+    pub(crate) fn min_feature_level(&self) -> FeatureLevel {
+        if self.inline_bytes_max() > Some(INLINE_BYTES_V0_1)
+            || self.explicit.contains(Setting::RetentionWait)
+        {
+            FeatureLevel::V0_2
+        } else {
+            FeatureLevel::INITIAL
+        }
+    }
+
     /// Applies Kafka's rules for the local retention of a tiered topic.
     fn check_local_retention(&self) -> Result<(), DetailedRejection> {
         if !self.is_tiered() {
@@ -437,15 +462,6 @@ impl TopicSettings {
         match self.explicit.value(Setting::RetentionWait) {
             Some(value) => value == "true",
             None => !self.explicit.contains(Setting::RetentionMs),
-        }
-    }
-
-    /// The lowest feature level that can store these settings.
-    pub(crate) fn min_feature_level(&self) -> FeatureLevel {
-        if self.explicit.contains(Setting::RetentionWait) {
-            FeatureLevel::V0_2
-        } else {
-            FeatureLevel::INITIAL
         }
     }
 
@@ -538,6 +554,8 @@ impl TopicSettings {
             (Setting::RetentionMs, _) => self.retention_ms = number,
             (Setting::SegmentBytes, _) => self.segment_bytes = number.unwrap_or(0),
             (Setting::SegmentMs, _) => self.segment_ms = number.unwrap_or(0),
+            // Version 0.1.0 could not decode this value.
+            (Setting::InlineMaxBytes, "-1") => self.explicit.remove(setting),
             _ => drop(self.explicit.values.insert(setting, value)),
         }
         self.explicit.flags |= flag_of(setting);

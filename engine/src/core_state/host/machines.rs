@@ -1,11 +1,13 @@
 //! Hosts the object catalog and the transaction coordinator, which need nothing else from the core.
 
+use alloc::boxed::Box;
 use core::convert::Infallible;
 
 use super::Hosted;
-use crate::context::Environment;
+use crate::context::{Environment, PartitionEffect};
 use crate::core_state::calls::LogKind;
 use crate::core_state::context::CoreContext;
+use crate::metadata::MetadataRecord;
 use crate::objects::{Catalog, ObjectResponse};
 use crate::partition::Replica;
 use crate::request::Response;
@@ -25,7 +27,9 @@ impl Hosted for Catalog {
         Response::Object(response)
     }
 
-    fn perform(&mut self, _: Infallible, _: &mut CoreContext) {}
+    fn perform(&mut self, record: Box<MetadataRecord>, cx: &mut CoreContext) {
+        cx.emit(PartitionEffect::Propose(*record));
+    }
 }
 
 impl Hosted for Coordinator {

@@ -33,6 +33,7 @@ mod replication;
 mod resets;
 mod retention;
 mod shutdown;
+mod opt_in;
 mod payloads;
 mod tiering;
 mod transactions;

@@ -15,7 +15,7 @@ use std::num::NonZeroU32;
 
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef, stamp};
-use corelog_engine::limits::{BATCH_BYTES_MAX, INLINE_BYTES_MAX, TIMESTAMP_AHEAD_MS_DEFAULT};
+use corelog_engine::limits::{BATCH_BYTES_DEFAULT, TIMESTAMP_AHEAD_MS_DEFAULT};
 use corelog_engine::time::Wall;
 use serde_json::Value;
 
@@ -27,8 +27,7 @@ fn context() -> PublishContext {
     PublishContext {
         routing: None,
         partitions: NonZeroU32::new(4).unwrap(),
-        batch_bytes_max: BATCH_BYTES_MAX,
-        inline_bytes_max: INLINE_BYTES_MAX,
+        batch_bytes_max: BATCH_BYTES_DEFAULT,
         requires_keys: false,
         now: Wall(NOW_MS),
         delay_ms_max: corelog_engine::limits::DELAY_MS_MAX,

@@ -7,7 +7,7 @@ use corelog_batch::{
     BatchHeader, BatchLimits, Record, decompress, partition_for_key, records, verify_producer_batch,
 };
 use corelog_engine::ids::{LeaderEpoch, Offset};
-use corelog_engine::limits::{INLINE_BYTES_MAX, TIMESTAMP_AHEAD_MS_DEFAULT};
+use corelog_engine::limits::{BATCH_BYTES_DEFAULT, TIMESTAMP_AHEAD_MS_DEFAULT};
 use corelog_engine::metadata::Durability;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::Published;
@@ -237,7 +237,7 @@ fn generated_message_ids_are_distinct() {
 
 #[test]
 fn rejected_message_does_not_affect_others() {
-    let huge = "x".repeat(INLINE_BYTES_MAX);
+    let huge = "x".repeat(BATCH_BYTES_DEFAULT);
     let future_ms = NOW_MS + TIMESTAMP_AHEAD_MS_DEFAULT + 1;
     let plan = plan(&format!(
         "{{\"messages\":[{{\"payload\":\"a\",\"partition\":0}},{{\"payload\":\"{huge}\",\"partition\":0}},
@@ -270,21 +270,22 @@ fn rejected_message_does_not_affect_others() {
 }
 
 #[test]
-fn inline_limit_matches_engine() {
-    let payload_bytes_max = INLINE_BYTES_MAX - "corelog.message-id".len() - 1 - 1 - 2;
-    for (payload_bytes, stored) in [(payload_bytes_max, true), (payload_bytes_max + 1, false)] {
+fn message_is_stored_if_its_batch_fits_the_limit_of_the_topic() {
+    for payload_bytes in [300_000, 9 << 20] {
         let payload = "x".repeat(payload_bytes);
-        let plan = plan(&format!(
-            "{{\"messages\":[{{\"payload\":\"{payload}\",\"message_key\":\"k\",\"message_id\":\"i\",\"headers\":{{\"a\":\"b\"}}}}]}}"
-        ))
-        .unwrap();
-        assert_eq!(plan.messages[0].rejection.is_none(), stored);
-        if let Some(batch) = plan.batches.first() {
-            let (header, _) = decode_batch(&batch.bytes);
-            let body = decompress(&batch.bytes, usize::MAX).unwrap();
-            let largest = corelog_batch::largest_record_bytes(&header, &body).unwrap();
-            assert_eq!(largest, INLINE_BYTES_MAX);
-        }
+        let body = format!("{{\"messages\":[{{\"payload\":\"{payload}\"}}]}}");
+        let plan_within = |batch_bytes_max| {
+            let context = PublishContext {
+                batch_bytes_max,
+                ..context()
+            };
+            plan_with(&context, &body).unwrap()
+        };
+        let batch_bytes = plan_within(usize::MAX).batches[0].bytes.len();
+        assert_eq!(plan_within(batch_bytes).batches.len(), 1);
+        let refused = plan_within(batch_bytes - 1);
+        let detail = &refused.messages[0].rejection.as_ref().unwrap().detail;
+        assert!(detail.contains("set corelog.inline.max.bytes"), "{detail}");
     }
 }
 
@@ -364,7 +365,7 @@ fn idempotent_messages_require_partition_and_sequence() {
 
 #[test]
 fn idempotent_rejection_fails_later_messages_for_same_partition() {
-    let huge = "x".repeat(INLINE_BYTES_MAX);
+    let huge = "x".repeat(BATCH_BYTES_DEFAULT);
     let plan = plan(&format!(
         "{{\"producer_id\":9,\"producer_epoch\":0,\"messages\":[{{\"payload\":\"{huge}\",\"partition\":0,\"sequence\":0}},
           {{\"payload\":\"b\",\"partition\":0,\"sequence\":1}},{{\"payload\":\"c\",\"partition\":1,\"sequence\":0}}]}}"

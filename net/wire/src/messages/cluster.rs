@@ -91,6 +91,8 @@ structures! {
         topic_authorized_operations: i32 [8..] default [AUTHORIZED_OPERATIONS_UNKNOWN];
         /// A corelog extension, sent only for a topic that has a slot map or has chosen a partitioner.
         slot_table: MetadataSlotTable [9..] tag [10000];
+        /// A corelog extension: `corelog.inline.max.bytes`, for producers that may not read the topic's settings.
+        inline_bytes_max: i32 [9..] tag [10001] default [-1];
     }
 
     /// Maps the keys of a topic to its partitions.

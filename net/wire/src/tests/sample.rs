@@ -35,6 +35,7 @@ impl Source {
         self.fill != Fill::Full
             || ![
                 "slot_table",
+                "inline_bytes_max",
                 "key_placement",
                 "is_placement_only",
                 "is_shadow",

@@ -240,9 +240,16 @@ impl DeadLetters<'_> {
             payload,
         } = request;
         self.service.require_group(GroupAccess::Read, group)?;
-        self.service
-            .topics()
-            .read_for(TopicAccess::Write, &selection.topic, |_| ())?;
+        let topics = self.service.topics();
+        let bytes_max = topics.read_for(TopicAccess::Write, &selection.topic, |topic| {
+            topic.settings.max_message_bytes as usize
+        })?;
+        if payload.len() > bytes_max {
+            return Err(invalid(format!(
+                "the payload has {} bytes, but the topic's max.message.bytes is {bytes_max}; publish a larger one as a new message",
+                payload.len()
+            )));
+        }
         let mut scope = self.scope(group, &selection, false).await?;
         match scope.kind {
             SubscriptionKind::Share => {}

@@ -188,11 +188,7 @@ impl<'a> Payloads<'a> {
         size: Option<u64>,
         sha256: Option<[u8; 32]>,
     ) -> Result<(TopicId, Session), DetailedRejection> {
-        let topic = self
-            .service
-            .publisher()
-            .topic(name, self.service.shard.now().wall)?
-            .id;
+        let topic = self.service.publisher().topic(name)?.id;
         let encryption = self.service.configured_store()?.encryption().to_owned();
         if size.is_some_and(|size| size > PAYLOAD_BYTES_MAX) {
             return Err(payload_too_large(size));

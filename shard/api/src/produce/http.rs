@@ -10,12 +10,10 @@ use bytes::Bytes;
 use corelog_batch::BatchHeader;
 use corelog_batch::payload::PayloadRef;
 use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
-use corelog_engine::limits::INLINE_BYTES_MAX;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::Published;
-use corelog_engine::time::Wall;
 use corelog_net::http::publish::PublishBody;
-use corelog_net::http::publish::parameter_bytes;
+use corelog_net::http::publish::{batch_overhead_bytes, message_too_large};
 use corelog_net::http::{
     HttpResponse, JsonBody, MessageParameters, PlannedBatch, Problem, PublishContext,
     is_raw_payload, plan_publish, publish_response,
@@ -48,9 +46,6 @@ pub(crate) const CUTOVER_BACKOFF_MIN: Duration = Duration::from_millis(10);
 /// The longest such delay.
 pub(crate) const CUTOVER_BACKOFF_MAX: Duration = Duration::from_millis(250);
 
-/// Largest batch built from a request, even if the topic allows larger ones.
-const PLANNED_BATCH_BYTES_MAX: usize = 8 << 20;
-
 /// Publishes the messages and responds with the outcome of each.
 pub(crate) async fn publish(
     context: &mut RequestContext,
@@ -65,10 +60,7 @@ pub(crate) async fn publish(
         ));
     }
     // Reject the request before its body is read, if possible.
-    context
-        .service
-        .publisher()
-        .topic(topic, context.shard.now().wall)?;
+    context.service.publisher().topic(topic)?;
     let bytes_max = raw_bytes_max(context, topic, parameters).unwrap_or(usize::MAX);
     let size = context.content_length();
     let is_announced_large = is_payload && size.is_some_and(|size| size > bytes_max as u64);
@@ -78,9 +70,13 @@ pub(crate) async fn publish(
         context.read_prefix(bytes_max).await?
     };
     let content = if is_announced_large || body.len() > bytes_max {
+        let (_, publish_context) = publish_context(&context.service, topic)?;
+        let limits = context.service.publisher().payload_limits(topic);
+        if limits.is_none_or(|limits| limits.inline_bytes_max.is_none()) {
+            let bytes = size.unwrap_or(body.len() as u64);
+            return Err(message_too_large(bytes, publish_context.batch_bytes_max).into());
+        }
         // An invalid message must not leave an object behind.
-        let (_, publish_context) =
-            publish_context(&context.service, topic, context.shard.now().wall)?;
         let placeholder = PayloadRef::default().upload_id();
         let plan = plan_publish(
             &PublishBody::from_upload(parameters, &placeholder),
@@ -107,10 +103,10 @@ pub(crate) async fn publish(
     let now = context.shard.now();
     let name = topic;
     context.shard.last_needed_at.set(now.monotonic);
-    let writable = service.publisher().topic(name, now.wall)?;
+    let writable = service.publisher().topic(name)?;
     let topic = writable.id;
     let keeps_key_order = writable.keeps_key_order;
-    let mut current = plan_context(writable, now.wall)?;
+    let mut current = plan_context(writable)?;
     let source = Source {
         content,
         parameters: parameters.clone(),
@@ -157,7 +153,7 @@ pub(crate) async fn publish(
         }
         sleep(backoff).await;
         backoff = CUTOVER_BACKOFF_MAX.min(2 * backoff);
-        let next = publish_context(service, name, now.wall);
+        let next = publish_context(service, name);
         let Some((_, next)) = next.ok().filter(|(id, _)| *id == topic) else {
             break;
         };
@@ -356,7 +352,7 @@ async fn send(
     outcomes
 }
 
-/// The size of the largest raw payload that is stored inline. `None` for a JSON body, or if the client
+/// The size above which a raw payload is uploaded or refused, and therefore not buffered. `None` for a JSON body, or if the client
 /// may not publish to the topic.
 pub(crate) fn raw_bytes_max(
     context: &RequestContext,
@@ -364,13 +360,14 @@ pub(crate) fn raw_bytes_max(
     parameters: &MessageParameters,
 ) -> Option<usize> {
     is_raw_payload(context.header(CONTENT_TYPE)).then_some(())?;
-    let capacity = INLINE_BYTES_MAX.saturating_sub(parameter_bytes(parameters));
+    let limits = context.service.publisher().payload_limits(topic)?;
+    let batch_bytes_max = limits.batch_bytes_max;
     Some(
-        context
-            .service
-            .publisher()
-            .inline_bytes_max(topic)?
-            .min(capacity),
+        limits
+            .inline_bytes_max
+            .map_or(batch_bytes_max, |bytes_max| {
+                bytes_max.min(batch_bytes_max.saturating_sub(batch_overhead_bytes(parameters)))
+            }),
     )
 }
 
@@ -397,21 +394,20 @@ async fn upload(
 pub(crate) fn publish_context(
     service: &Service,
     name: &str,
-    now: Wall,
 ) -> Result<(TopicId, PublishContext), Problem> {
-    let topic = service.publisher().topic(name, now)?;
-    Ok((topic.id, plan_context(topic, now)?))
+    let topic = service.publisher().topic(name)?;
+    Ok((topic.id, plan_context(topic)?))
 }
 
-fn plan_context(topic: WritableTopic, now: Wall) -> Result<PublishContext, Rejection> {
+fn plan_context(topic: WritableTopic) -> Result<PublishContext, Rejection> {
     let rules = topic.rules;
+    let now = rules.received;
     Ok(PublishContext {
         partitions: NonZeroU32::new(topic.partitions).ok_or(Rejection::UnknownTopicOrPartition)?,
         routing: topic.routing,
-        batch_bytes_max: rules.batch_bytes_max.min(PLANNED_BATCH_BYTES_MAX),
+        batch_bytes_max: rules.batch_bytes_max,
         timestamp_range_ms: rules.timestamps_ms,
         delay_ms_max: rules.deliver_at_ms_max.saturating_sub(now.0),
-        inline_bytes_max: INLINE_BYTES_MAX,
         requires_keys: rules.requires_keys,
         now,
         unkeyed_partition_seed: next_request_number(),

@@ -29,7 +29,7 @@ use corelog_engine::intake::{LARGE_PUBLISH_BYTES, is_group_full};
 use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::log::VerifiedBatch;
 use corelog_engine::metadata::slots::{KeyCheck, KeyRouting};
-use corelog_engine::metadata::{Image, Setting, TopicSettings};
+use corelog_engine::metadata::{Image, TopicSettings};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{Publish, Published, Request, RequestResult, Response};
 use corelog_engine::tenant::{Action, TopicAccess, TransactionAccess};
@@ -116,6 +116,15 @@ pub struct WritableTopic {
     pub routing: Option<KeyRouting>,
     /// Whether a cutover may move its keys.
     pub keeps_key_order: bool,
+}
+
+/// The sizes that decide where a topic stores a payload.
+#[derive(Clone, Copy)]
+pub struct PayloadLimits {
+    /// The value of `max.message.bytes`.
+    pub batch_bytes_max: usize,
+    /// The value of `corelog.inline.max.bytes`, if the topic sets it and the cluster has an object store.
+    pub inline_bytes_max: Option<usize>,
 }
 
 /// The sizes that determine what the batches of one partition cost, in bytes.
@@ -542,7 +551,7 @@ impl Service {
 /// The rules for a publish at the cluster time `now`.
 fn publish_rules(settings: &TopicSettings, now: Wall) -> PublishRules {
     let mut rules = PublishRules::for_topic(settings, now);
-    // After a machine has been suspended, the cluster time follows the system clock later than its producers do.
+    // After a step of the system clock, the cluster time follows it later than the producers on this machine do.
     let behind_ms = clock::system().wall.0.saturating_sub(now.0);
     let (_, latest_ms) = &mut rules.timestamps_ms;
     if behind_ms > CLOCK_TOLERANCE_MS {
@@ -568,7 +577,7 @@ impl Publisher<'_> {
             .map_err(|rejection| self.service.meter.count(rejection))?;
         Ok(Produce {
             service: self.service.clone(),
-            received: now.wall,
+            received: clock::wall_after_sleep(),
             deadline: now.monotonic.plus_ms(timeout_ms),
             ignores_min_insync,
             transaction: None,
@@ -588,11 +597,11 @@ impl Publisher<'_> {
         })
     }
 
-    /// What applies to a topic at time `now`, for an adapter that builds batches.
+    /// What applies to a topic now, for an adapter that builds batches.
     ///
     /// # Errors
     /// If a produce request for the topic would not be authorized or admitted.
-    pub fn topic(self, name: &str, now: Wall) -> Result<WritableTopic, DetailedRejection> {
+    pub fn topic(self, name: &str) -> Result<WritableTopic, DetailedRejection> {
         self.service.catalog(|catalog| {
             let topic = catalog.topic_for(TopicAccess::Write, name);
             let topic = topic.map_err(|rejection| named_topic_error(name, rejection))?;
@@ -600,26 +609,23 @@ impl Publisher<'_> {
             Ok(WritableTopic {
                 id: topic.id,
                 partitions: topic.partition_count(),
-                rules: publish_rules(&topic.settings, now),
+                rules: publish_rules(&topic.settings, clock::wall_after_sleep()),
                 routing: topic.key_routing(),
                 keeps_key_order: topic.keeps_key_order(),
             })
         })
     }
 
-    /// The `corelog.inline.max.bytes` of a topic that the principal may write to. Without a store, the
-    /// setting does not apply. A denial is not recorded.
-    pub fn inline_bytes_max(self, topic: &str) -> Option<usize> {
+    /// The limits of a topic that the principal may write to. A denial is not recorded.
+    pub fn payload_limits(self, topic: &str) -> Option<PayloadLimits> {
+        let has_store = self.service.shard.settings().store.is_some();
         self.service.catalog(|catalog| {
-            let topic = catalog
-                .unaudited()
-                .topic_for(TopicAccess::Write, topic)
-                .ok()?;
-            let bytes = usize::try_from(topic.settings.integer(Setting::InlineMaxBytes)).ok();
-            match bytes {
-                Some(bytes) if self.service.shard.settings().store.is_some() => Some(bytes),
-                _ => Some(usize::MAX),
-            }
+            let topic = catalog.unaudited().topic_for(TopicAccess::Write, topic);
+            let settings = &topic.ok()?.settings;
+            Some(PayloadLimits {
+                batch_bytes_max: settings.max_message_bytes as usize,
+                inline_bytes_max: settings.inline_bytes_max().filter(|_| has_store),
+            })
         })
     }
 

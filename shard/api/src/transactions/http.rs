@@ -127,7 +127,7 @@ async fn prepare(context: &mut RequestContext, id: &str) -> Result<Prepared, Pro
     let now = context.shard.now();
     context.shard.last_needed_at.set(now.monotonic);
     let topics = request.topics.iter();
-    let topics = topics.map(|name| publish_context(service, name, now.wall));
+    let topics = topics.map(|name| publish_context(service, name));
     let topics = collect_yielding(topics).await.into_iter();
     let (topics, contexts): (Vec<_>, Vec<_>) = topics.collect::<Result<_, _>>()?;
     let routings = contexts
