@@ -219,7 +219,7 @@ pub struct RedriveArguments {
 /// Arguments of `correct`.
 #[derive(Args, Debug)]
 pub struct CorrectArguments {
-    /// The file with the new payload, of at most 256 KiB. `-` reads standard input.
+    /// The file with the new payload, which must fit the topic's max.message.bytes. `-` reads standard input.
     #[arg(long, value_name = "FILE")]
     payload_file: PathBuf,
     #[command(flatten)]

@@ -62,8 +62,8 @@ pub struct PublishArguments {
     /// line ends are not part of the records.
     #[arg(short = 'l', long)]
     file: Option<PathBuf>,
-    /// Publish this whole file, of up to 100 MiB, as one record. `-` reads standard input. A payload
-    /// above the topic's corelog.inline.max.bytes is streamed to the object store.
+    /// Publish this whole file as one record. `-` reads standard input. It must fit the topic's
+    /// max.message.bytes, or 100 MiB if the topic sets corelog.inline.max.bytes.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "key_field", "key_delimiter"])]
     payload_file: Option<PathBuf>,
     /// Use this field of each line as the key, numbered from 1. The value is the whole line.
@@ -135,12 +135,6 @@ impl PublishArguments {
         } else {
             self.messages.iter().collect()
         }
-    }
-
-    fn deliver_at_ms(&self) -> Option<u64> {
-        self.delay
-            .map(|delay_ms| delay_ms.saturating_add_signed(wall_ms()))
-            .or(self.deliver_at)
     }
 }
 
@@ -263,6 +257,8 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
             partition: arguments.partition.filter(|partition| *partition != -1),
             headers: &headers,
             message_id: arguments.message_id.as_deref(),
+            deliver_at_ms: arguments.deliver_at,
+            delay_ms: arguments.delay,
             ..ProducerRecord::to(arguments.topic())
         },
         arguments,
@@ -454,7 +450,6 @@ impl Publisher<'_> {
         let file = file.map_err(|error| Failure::io(path.display(), &error))?;
         let record = ProducerRecord {
             key: self.arguments.key.as_deref().map(str::as_bytes),
-            deliver_at_ms: self.arguments.deliver_at_ms(),
             ..self.template
         };
         let mut bytes = 0;
@@ -537,7 +532,6 @@ impl Publisher<'_> {
         let record = ProducerRecord {
             key,
             value: Some(value).filter(|value| !(arguments.tombstone && value.is_empty())),
-            deliver_at_ms: arguments.deliver_at_ms(),
             ..self.template
         };
         let enqueued = on_sink!(self.sink, enqueue(&record));
