@@ -15,7 +15,7 @@ await run(async ({ page, api, open, follow, see, click, fill, card, dialog }) =>
 
   const topic = "constructor";
   const large = Buffer.alloc(3 << 20, "large\xff", "latin1");
-  await api("POST", "topics", { name: topic, settings: { "corelog.order": "key" } });
+  await api("POST", "topics", { name: topic, settings: { "corelog.order": "key", "corelog.inline.max.bytes": "262144" } });
   await api("POST", "topics", { name: "w".repeat(249) });
   const messages = [
     { message_key: MARKUP.repeat(10), payload: MARKUP, message_id: MARKUP, headers: { [MARKUP]: MARKUP } },

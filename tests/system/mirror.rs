@@ -181,7 +181,7 @@ fn mirror_preserves_offsets_ids_groups_settings_and_payloads() {
     let commit = json!({ "topic": "orders", "offsets": [{ "partition": 0, "offset": 4 }] });
     source.post("/v1/groups/billing/offsets:commit", commit);
 
-    source.create_topic("videos", 1, json!({}));
+    source.create_topic("videos", 1, json!({ "corelog.inline.max.bytes": "262144" }));
     let video = "frame ".repeat(100_000);
     let mut file = target.broker().data_directory();
     file.set_file_name("video");
@@ -639,7 +639,7 @@ fn documented_permissions_suffice_for_a_mirror_and_a_switchover() {
         cluster: west.cluster,
     };
 
-    source.create_topic("orders", 1, json!({}));
+    source.create_topic("orders", 1, json!({ "corelog.inline.max.bytes": "262144" }));
     source.publish("orders", &[("a", "deleted")]);
     let settings = json!({ "settings": { "share.auto.offset.reset": "earliest" } });
     source.call("PATCH", "/v1/groups/workers/settings", &settings);

@@ -48,6 +48,9 @@ pub(super) struct Object {
     /// retry logs of that partition.
     #[n(7)]
     pub pins: Vec<Pin>,
+    /// `Some(true)` if the object does not [opt its topics into references](super::opt_in), or has done so.
+    #[n(8)]
+    pub leaves_settings: Option<bool>,
 }
 
 /// The references to an object in one partition.

@@ -33,6 +33,7 @@ pub struct TestClock {
 #[derive(Debug, Default)]
 struct Shared {
     skipped_us: AtomicU64,
+    slept_ms: AtomicU64,
     followers: Mutex<Slab<Progress>>,
     has_progressed: Condvar,
 }
@@ -67,6 +68,14 @@ impl TestClock {
     /// Steps the wall clock alone, so that it is ahead by `error_ms`.
     pub fn set_wall_error_ms(self, error_ms: i64) {
         self.wall_error_ms.store(error_ms, Ordering::SeqCst);
+    }
+
+    /// Moves the wall clock and the boot clock forward, but not the monotonic clock, as when the machine is suspended.
+    pub fn sleep(self, duration: Duration) {
+        let duration_ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        self.shared
+            .slept_ms
+            .fetch_add(duration_ms, Ordering::SeqCst);
     }
 
     /// Runs `action` with this clock as the clock of the current thread.
@@ -119,6 +128,12 @@ pub(crate) fn skipped_us() -> u64 {
     CURRENT.get().map_or(0, TestClock::skipped_us)
 }
 
+/// The time that the clock of this thread has slept, in milliseconds.
+pub(crate) fn slept_ms() -> u64 {
+    let slept_ms = |clock: TestClock| clock.shared.slept_ms.load(Ordering::SeqCst);
+    CURRENT.get().map_or(0, slept_ms)
+}
+
 /// How far the wall clock of this thread is ahead of the system's, in microseconds.
 pub(crate) fn wall_shift_us() -> i64 {
     CURRENT.get().map_or(0, |clock| {
@@ -126,7 +141,7 @@ pub(crate) fn wall_shift_us() -> i64 {
             .wall_error_ms
             .load(Ordering::SeqCst)
             .saturating_mul(1_000);
-        error_us.saturating_add_unsigned(clock.skipped_us())
+        error_us.saturating_add_unsigned(clock.skipped_us() + slept_ms() * 1_000)
     })
 }
 

@@ -53,7 +53,6 @@ impl Image {
         }
         self.feature_ranges()
             .try_for_each(|(broker, range)| range.check(broker, level))?;
-        self.feature_level = level;
         let mut parts = vec![Applied::FeatureLevel(level)];
         if current < FeatureLevel::V0_2 && level >= FeatureLevel::V0_2 {
             self.pin_isolation_levels();
@@ -64,6 +63,7 @@ impl Image {
                 parts.push(self.update_topic(id, &settings, &[]));
             }
         }
+        self.feature_level = level;
         Ok(Applied::from_parts(parts))
     }
 

@@ -32,7 +32,7 @@ fn broker() -> Broker {
     broker
 }
 
-fn open(broker: &mut Broker, nonce: u64) -> PayloadRef {
+pub(super) fn open(broker: &mut Broker, nonce: u64) -> PayloadRef {
     let catalog = catalog_for(broker.core.image(), nonce).unwrap();
     let open = OpenUpload {
         topic: ORDERS,
@@ -49,7 +49,7 @@ fn open(broker: &mut Broker, nonce: u64) -> PayloadRef {
         .reference
 }
 
-fn put(broker: &mut Broker, reference: &PayloadRef) -> String {
+pub(super) fn put(broker: &mut Broker, reference: &PayloadRef) -> String {
     let path = payload_path(TenantId::ZERO, reference.id);
     broker.objects.insert(path.clone(), std::vec![1, 2, 3]);
     path
@@ -81,7 +81,11 @@ fn validate_with(
     }
 }
 
-fn publish(broker: &mut Broker, to: PartitionId, upload: &PayloadRef) -> Result<u64, Rejection> {
+pub(super) fn publish(
+    broker: &mut Broker,
+    to: PartitionId,
+    upload: &PayloadRef,
+) -> Result<u64, Rejection> {
     let batches = validate(Codec::Zstd, headers::UPLOAD_ID, &upload.upload_id())?;
     broker
         .publish_batches(to, batches)

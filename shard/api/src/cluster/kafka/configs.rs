@@ -3,7 +3,7 @@
 use corelog_engine::catalog::Placement;
 use corelog_engine::controller::{ConfigDescription, TopicChange};
 use corelog_engine::ids::{BrokerId, TopicId};
-use corelog_engine::limits::{INLINE_BYTES_MAX, OFFSETS_TOPIC_PARTITIONS};
+use corelog_engine::limits::OFFSETS_TOPIC_PARTITIONS;
 use corelog_engine::metadata::{
     ClusterConfigChange, ClusterSetting, ConfigSource, SettingDescription, SettingKind,
 };
@@ -244,12 +244,6 @@ fn broker_settings(call: &Call, placement: Placement<'_>) -> Vec<SettingDescript
             http,
             string_kind,
             "Address advertised to HTTP clients.",
-        ),
-        broker_setting(
-            "corelog.inline_bytes_max",
-            INLINE_BYTES_MAX.to_string(),
-            SettingKind::Int,
-            "Largest record published over HTTP, in bytes.",
         ),
         broker_setting(
             "delete.topic.enable",
