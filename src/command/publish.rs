@@ -569,7 +569,7 @@ impl Publisher<'_> {
                 is_notice_printed = true;
                 output.note(
                     "waiting for acknowledgments: the topic's brokers are not accepting records \
-                 (see `corelog cluster health`); press Ctrl-C to abort",
+                 (see `corelog attention`); press Ctrl-C to abort",
                 );
             }
             if stop.is_requested() {
