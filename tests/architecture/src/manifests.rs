@@ -118,7 +118,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("corelog-tools", &["corelog-client"]),
     (
         "corelog-cluster",
-        &["corelog-base", "corelog-client", "corelog-tools", "corelog-text"],
+        &[
+            "corelog-base",
+            "corelog-client",
+            "corelog-tools",
+            "corelog-text",
+        ],
     ),
     (
         "corelog-canary",
