@@ -5,6 +5,7 @@
 //! and transactions are therefore still running, and nothing depends on the date of the test.
 
 mod coordinators;
+mod retention;
 mod share_groups;
 mod standalone;
 mod topics;
@@ -253,14 +254,18 @@ enum Finalization {
     AfterChecks,
 }
 
-fn check_archive(archive: impl std::io::Read, finalization: Finalization) {
-    let scratch = Scratch::new("unpacked-archive").unwrap();
-    let root = scratch.path();
+fn unpack(archive: impl std::io::Read, root: &Path) -> Manifest {
     tar::Archive::new(GzDecoder::new(archive))
         .unpack(root)
         .unwrap();
     let json = fs::read(root.join("manifest.json")).unwrap();
-    let manifest: Manifest = serde_json::from_slice(&json).unwrap();
+    serde_json::from_slice(&json).unwrap()
+}
+
+fn check_archive(archive: impl std::io::Read, finalization: Finalization) {
+    let scratch = Scratch::new("unpacked-archive").unwrap();
+    let root = scratch.path();
+    let manifest = unpack(archive, root);
     let stored_kinds = || kinds().filter(|kind| manifest.kinds.contains_key(kind.name));
     assert_eq!(
         stored_kinds().count(),
