@@ -272,7 +272,7 @@ pub(super) async fn lags_of(
             missing.retain(|id| service.catalog(|catalog| catalog.topic(*id).is_ok()));
             let mut lags = combine(&positions, &shares, positions.keys().map(|id| logs[id]));
             exclude_deleted_voids(service, &mut lags).await;
-            for (id, mut series) in topic_series(lags, &shares) {
+            for (id, mut series) in topic_series(lags, &shares, &logs) {
                 service.catalog(|catalog| {
                     if !limit.fits(tenant, 1) {
                         return;
@@ -361,7 +361,7 @@ async fn describe_remote_logs(service: &Service, positions: &Positions, logs: &m
 }
 
 /// Returns the series of each topic whose partitions are all available.
-fn topic_series(lags: Lags, shares: &ShareStatuses) -> Vec<(TopicId, Series)> {
+fn topic_series(lags: Lags, shares: &ShareStatuses, logs: &Logs) -> Vec<(TopicId, Series)> {
     let lags = Vec::from_iter(lags);
     let topics = lags
         .chunk_by(|(left, _), (right, _)| left.topic == right.topic)
@@ -464,9 +464,13 @@ mod tests {
         ]);
         let shares = ShareStatuses::new();
         let lags = BTreeMap::from_iter(
-            topic_series(combine(&positions, &shares, ranges.into_values()), &shares)
-                .iter()
-                .map(|(id, series)| (*id, series.metrics.records)),
+            topic_series(
+                combine(&positions, &shares, ranges.values().copied()),
+                &shares,
+                &ranges,
+            )
+            .iter()
+            .map(|(id, series)| (*id, series.metrics.records)),
         );
         assert_eq!(
             lags,
