@@ -12,7 +12,6 @@ use corelog_node::{
     AuthenticationMode, Broker, BrokerOptions, FeatureRange, IoBackend, List, MachineShare,
     Settings, TlsMode, VirtualNodeOptions, directory_url,
 };
-use corelog_runtime::test_clock::{TestClock, inherit};
 use corelog_service::ConsoleFiles;
 use corelog_tools::CODE_INTERRUPTED;
 use rustix::fs::Mode;
@@ -165,9 +164,6 @@ pub struct ServeArguments {
     /// Act as a later version, with one more feature level. For tests of upgrades.
     #[arg(long, hide = true)]
     test_feature_level: Option<bool>,
-    /// Add this many milliseconds to the system clock. For tests that open data at the time when it was written.
-    #[arg(long, hide = true, allow_negative_numbers = true)]
-    test_clock_offset_ms: Option<i64>,
     /// This broker's share of the machine's CPUs, such as "1/3" for the first of three local
     /// brokers.
     #[arg(long, hide = true, value_parser = parse_machine_share)]
@@ -307,11 +303,6 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
     if arguments.test_feature_level == Some(true) {
         options.feature_levels = FeatureRange::WITH_TEST_LEVEL;
     }
-    if let Some(offset_ms) = arguments.test_clock_offset_ms {
-        let clock = TestClock::start();
-        clock.set_wall_error_ms(offset_ms);
-        return clock.enter(|| run(options, None, false, output));
-    }
     run(options, None, false, output)
 }
 
@@ -372,7 +363,7 @@ fn run(
     let handlers = corelog_service::handlers(console);
     let data_dir = options.settings.data_dir.display().to_string();
     let started_at = Instant::now();
-    let startup_thread = std::thread::spawn(inherit(move || Broker::start(options, &handlers)));
+    let startup_thread = std::thread::spawn(move || Broker::start(options, &handlers));
     // Startup can block on other brokers. Exiting at any point is safe because no requests are
     // served yet.
     while !startup_thread.is_finished() {

@@ -2,8 +2,7 @@
 //!
 //! A [`TestClock`] is the system's clock plus the time that the test has skipped. It applies to the thread that has
 //! entered it, and to the threads that this one starts through [`inherit`]. Brokers with different clocks can therefore
-//! share a process. The `corelog` binary creates one only for `--test-clock-offset-ms`, and otherwise pays one thread-local
-//! read for each reading of the time.
+//! share a process. The `corelog` binary never creates one, and pays one thread-local read for each reading of the time.
 //!
 //! Invariants:
 //! 1. The monotonic clock never moves backward.

@@ -32,7 +32,6 @@ use serde_json::Value;
 use crate::delivery::Fixture;
 
 const ZONES: [&str; 3] = ["a", "b", "c"];
-const CLOCK_FLAG: &str = "--test-clock-offset-ms";
 
 /// The length of the stored delays and windows. They have ended when [`Kind::check_later`] runs.
 const HOUR_MS: i64 = 3_600_000;
@@ -75,6 +74,16 @@ fn now_ms() -> i64 {
     UNIX_EPOCH.elapsed().unwrap().as_millis() as i64
 }
 
+/// The environment in which libfaketime shifts the wall clock of a process, by whole seconds.
+fn shifted_clock(offset_ms: i64) -> Vec<(&'static str, &'static str)> {
+    vec![
+        ("LD_PRELOAD", "/usr/$LIB/faketime/libfaketime.so.1"),
+        ("FAKETIME", format!("{:+}", offset_ms / 1_000).leak()),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+        ("NO_FAKE_STAT", "1"),
+    ]
+}
+
 fn drives(root: &Path, zone: &str) -> [String; 2] {
     [1, 2].map(|number| format!("{}/zone-{zone}-drive-{number}", root.display()))
 }
@@ -110,7 +119,7 @@ impl Site {
     /// Starts the brokers in `root`, on new ports.
     fn start(root: &Path, clock_offset_ms: Option<i64>) -> Self {
         // Without the limits on the journal and on preallocation, most of an archive would be unused space.
-        let mut arguments = Vec::from(
+        let arguments = Vec::from(
             [
                 "--journal-partitions-min=1",
                 "--journal-bytes-per-core=1MiB",
@@ -119,9 +128,7 @@ impl Site {
             ]
             .map(String::from),
         );
-        if let Some(offset_ms) = clock_offset_ms {
-            arguments.extend([CLOCK_FLAG.into(), offset_ms.to_string()]);
-        }
+        let variables = clock_offset_ms.map(shifted_clock).unwrap_or_default();
         let specs = ZONES.map(|zone| {
             let mut spec = BrokerSpec::in_zone(zone);
             spec.arguments = vec![
@@ -129,11 +136,12 @@ impl Site {
                 format!("--object-store-url=file://{}/objects", root.display()),
             ];
             spec.arguments.extend(arguments.clone());
+            spec.variables.clone_from(&variables);
             spec
         });
         let zones = TestCluster::start_brokers(specs.into()).unwrap();
         zones.wait_fully_replicated().unwrap();
-        let standalone = standalone::start(&root.join("standalone"), arguments);
+        let standalone = standalone::start(&root.join("standalone"), arguments, variables);
         Self {
             zones: Fixture { cluster: zones },
             standalone: Fixture {
@@ -151,7 +159,7 @@ impl Site {
         for cluster in [&mut self.zones.cluster, &mut self.standalone.cluster] {
             for broker in &mut cluster.brokers {
                 broker.kill9().unwrap();
-                broker.set_argument(CLOCK_FLAG, &clock_offset_ms.to_string());
+                broker.variables = shifted_clock(clock_offset_ms);
             }
             cluster.start_stopped().unwrap();
             cluster.wait_fully_replicated().unwrap();

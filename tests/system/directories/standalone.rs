@@ -144,15 +144,22 @@ fn create_topics(kafka: &mut kafka::Connection, segment_bytes: &str) {
     }
 }
 
-/// Starts a broker with these further arguments.
-pub fn start(data: &Path, arguments: Vec<String>) -> Broker {
-    Broker::start(Options {
+/// Starts a broker with these further arguments and environment variables.
+pub fn start(
+    data: &Path,
+    arguments: Vec<String>,
+    variables: Vec<(&'static str, &'static str)>,
+) -> Broker {
+    let mut broker = Broker::new(Options {
         data_directory: Some(data.to_owned()),
         is_cluster_member: true,
         arguments,
         ..Options::default()
     })
-    .unwrap()
+    .unwrap();
+    broker.variables = variables;
+    broker.restart().unwrap();
+    broker
 }
 
 /// Populates a data directory, with a clean shutdown halfway.

@@ -38,6 +38,8 @@ pub struct BrokerSpec {
     pub cores: usize,
     /// Extra arguments for `corelog serve`.
     pub arguments: Vec<String>,
+    /// See [`Broker::variables`].
+    pub variables: Vec<(&'static str, &'static str)>,
     /// See [`Broker::access`].
     pub access: Access,
 }
@@ -126,6 +128,7 @@ impl TestCluster {
                 data_directory: spec.data_directory,
                 host: spec.host,
             })?;
+            broker.variables = spec.variables;
             broker.access = spec.access;
             brokers.push(broker);
             control_ports.push(control_port);
