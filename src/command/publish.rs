@@ -21,7 +21,7 @@ use tokio::fs::File;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use self::lines::{find, read_chunks};
+use self::lines::{Text, find};
 use super::record_format::unescape;
 use super::spool::temporary_file;
 use super::{Bootstrap, check_own_topic};
@@ -492,9 +492,14 @@ impl Publisher<'_> {
     async fn read_lines(&mut self, source: Source) -> Result<(), Failure> {
         // The start of a line whose end has not been read yet.
         let mut partial_line: Vec<u8> = Vec::new();
-        let mut chunks = read_chunks(self.bar.wrap_read(source));
-        while let Some(chunk) = chunks.recv().await {
-            let chunk = chunk.map_err(|error| Failure::io("failed to read input", &error))?;
+        let failed = |error| Failure::io("failed to read input", &error);
+        let mut text = Text::open(self.bar.wrap_read(source))
+            .await
+            .map_err(failed)?;
+        while let (unread, chunk) = text.read().await.map_err(failed)?
+            && !chunk.is_empty()
+        {
+            text = unread;
             let mut rest = chunk.as_slice();
             while let Some(end) = find(rest, b"\n") {
                 let (line, after) = rest.split_at(end);

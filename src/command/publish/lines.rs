@@ -1,31 +1,37 @@
 //! The text input of `publish`: its lines, and the key and the value in each.
 
 use std::io::{self, BufReader, Read};
-use std::thread;
 
-use tokio::sync::mpsc;
+use tokio::task::spawn_blocking;
 
 use super::PublishArguments;
 
 const READ_BYTES: usize = 256 << 10;
 
-/// Reads and decodes `source` on another thread, because a read can block indefinitely.
-pub fn read_chunks(source: impl Read + Send + 'static) -> mpsc::Receiver<io::Result<Vec<u8>>> {
-    let (sender, receiver) = mpsc::channel(1);
-    thread::spawn(move || {
-        let forward = || {
-            let mut text = corelog_text::decode(BufReader::new(source))?;
-            let mut buffer = vec![0; READ_BYTES];
-            while let length @ 1.. = text.read(&mut buffer)?
-                && sender.blocking_send(Ok(buffer[..length].to_vec())).is_ok()
-            {}
-            Ok(())
-        };
-        if let Err(error) = forward() {
-            let _ = sender.blocking_send(Err(error));
-        }
-    });
-    receiver
+/// Decoded text, which is read on another thread because a read can block indefinitely.
+pub struct Text {
+    reader: Box<dyn Read + Send>,
+    buffer: Vec<u8>,
+}
+
+impl Text {
+    pub async fn open(source: impl Read + Send + 'static) -> io::Result<Self> {
+        let reader = spawn_blocking(|| corelog_text::decode(BufReader::new(source))).await??;
+        Ok(Self {
+            reader: Box::new(reader),
+            buffer: vec![0; READ_BYTES],
+        })
+    }
+
+    /// Returns the rest of the text, and the next chunk, which is empty at the end.
+    pub async fn read(mut self) -> io::Result<(Self, Vec<u8>)> {
+        spawn_blocking(move || {
+            let length = self.reader.read(&mut self.buffer)?;
+            let chunk = self.buffer[..length].to_vec();
+            Ok((self, chunk))
+        })
+        .await?
+    }
 }
 
 /// Returns the key and the value of a line. The error completes "line 1".

@@ -7,13 +7,10 @@ use std::sync::{Mutex, PoisonError};
 use clap::Args;
 use corelog_client::tokio::Client;
 use corelog_client::transport::{ClientError, ClientSettings};
-use corelog_net::endpoint::Endpoint;
 
+use crate::addresses::{KAFKA_PORT, parse_addresses};
 use crate::failure::Failure;
 use crate::profile::{DEFAULT_BOOTSTRAP, Profile, tls_remedy};
-
-pub(crate) const KAFKA_PORT: u16 = 9092;
-pub(crate) const HTTP_PORT: u16 = 8080;
 
 /// The descriptions of the clusters that this process has addressed.
 static CLUSTERS: Mutex<Vec<String>> = Mutex::new(Vec::new());
@@ -197,35 +194,4 @@ fn explain_connect_error(
         (true, true) => "check the broker log, or pass --tls=false if the port does not use TLS",
     });
     Failure::new(format!("failed to connect to {address}: {cause}; {remedy}"))
-}
-
-/// Parses the comma-separated `HOST[:PORT]` list given for `flag`.
-pub fn parse_addresses(flag: &str, text: &str, default_port: u16) -> Result<Vec<String>, Failure> {
-    let items = text
-        .split(',')
-        .map(str::trim)
-        .filter(|item| !item.is_empty());
-    let parse = |item: &str| Endpoint::new(item, default_port).or_else(|_| item.parse());
-    match items.map(parse).collect::<Result<Vec<_>, _>>() {
-        Ok(list) if list.is_empty() => Err(Failure::usage(format!("{flag}: expected HOST:PORT"))),
-        Ok(list) => Ok(list.iter().map(Endpoint::to_string).collect()),
-        Err(error) => Err(Failure::usage(format!("{flag}: {error}"))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn hosts_without_a_port_get_the_default_port() {
-        let parse = |text| Some(parse_addresses("-b", text, 9092).ok()?.join(" "));
-        assert_eq!(
-            parse("a, b:1,[::1],[::1]:2").as_deref(),
-            Some("a:9092 b:1 [::1]:9092 [::1]:2")
-        );
-        for text in ["", "a:", "9092", "http://a"] {
-            assert_eq!(parse(text), None, "{text}");
-        }
-    }
 }

@@ -12,7 +12,8 @@ use corelog_client::tokio::Client;
 use corelog_client::transport::ClientSettings;
 use corelog_client::wire::{DescribeConfigsRequest, DescribeConfigsResource, ErrorCode};
 
-use crate::connection::{self, Bootstrap, parse_addresses};
+use crate::addresses::{HTTP_PORT, parse_addresses};
+use crate::connection::{self, Bootstrap};
 use crate::failure::Failure;
 use crate::profile::{Profile, tls_remedy, unencrypted_credentials};
 use crate::signals::runtime;
@@ -56,7 +57,7 @@ impl ConnectionArguments {
     pub async fn admin_client(&self) -> Result<AdminClient, Failure> {
         let profile = self.bootstrap().profile()?;
         let addresses = match &profile.http {
-            Some(configured) => parse_addresses("--http", configured, connection::HTTP_PORT)?,
+            Some(configured) => parse_addresses("--http", configured, HTTP_PORT)?,
             None => fetch_http_addresses(self.bootstrap()).await?,
         };
         connection::record_cluster(profile);

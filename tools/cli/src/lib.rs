@@ -2,6 +2,7 @@
 //! connection flags.
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
+pub mod addresses;
 pub mod connection;
 pub mod definition;
 pub mod dev_security;

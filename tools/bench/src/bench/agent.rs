@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use corelog_cli::connection::{Bootstrap, parse_addresses};
+use corelog_cli::addresses::parse_addresses;
+use corelog_cli::connection::Bootstrap;
 use corelog_cli::failure::Failure;
 use corelog_cli::output::Output;
 use corelog_cli::secret::Secret;

@@ -11,7 +11,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 use super::Profile;
-use crate::connection::{HTTP_PORT, KAFKA_PORT, parse_addresses};
+use crate::addresses::{HTTP_PORT, KAFKA_PORT, parse_addresses};
 use crate::failure::Failure;
 use crate::named_profiles;
 use crate::secret::Secret;
