@@ -21,6 +21,7 @@ use crate::transaction::{Marker, TransactionRequest, TransactionResponse};
 pub use crate::group::request::*;
 pub use crate::ids::RequestId;
 pub use crate::log::EpochEnd;
+pub use crate::partition::hold::HeldData;
 pub use crate::partition::operation::{
     Change, Fetch, FetchPartition, FetchRejection, Fetched, FetchedPartition, FindEpochEnd,
     FindOffset, FoundOffset, PartitionDescription, Publish, Published, RemoteDescription,

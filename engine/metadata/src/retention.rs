@@ -26,12 +26,28 @@ impl Image {
             config.value(GroupSetting::RetentionWait) != Some("false")
         })
     }
+
+    /// Whether retention will wait from [`FeatureLevel::V0_2`] on for a group's messages in `topic`, and for their dead letters.
+    pub fn waits_after_upgrade(&self, tenant: &str, group: &str, topic: &str) -> (bool, bool) {
+        let Some(source) = self.topic_named(tenant, topic) else {
+            return (false, false);
+        };
+        let retry_topic = self.retry_topic(group, source.id);
+        let policy = retry_topic.and_then(|topic| self.retry_policy(topic.id));
+        let target = policy.and_then(|policy| self.topic_named(tenant, &policy.dead_letter_topic));
+        (
+            source.settings.waits_for_groups() && source.settings.retention().ms.is_some(),
+            target.is_some_and(|topic| {
+                topic.settings.waits_for_groups() || topic.settings_after_upgrade().is_some()
+            }),
+        )
+    }
 }
 
 impl Topic {
     /// The settings that the topic has from [`FeatureLevel::V0_2`] on, if they differ. The dead-letter topics of 0.1.0 set
     /// `retention.ms`, which would keep them from waiting. One whose retention was lowered since keeps that limit.
-    pub fn settings_after_upgrade(&self) -> Option<TopicSettings> {
+    pub(crate) fn settings_after_upgrade(&self) -> Option<TopicSettings> {
         let settings = &self.settings;
         let is_dead_letter_topic = self.name.contains(".dlq")
             && settings.integer(Setting::TimestampAfterMaxMs) == i64::MAX

@@ -590,7 +590,7 @@ impl SharePartition {
             }
             ShareAction::DescribeDeadLetters(dead_letters) => {
                 let describe =
-                    |it| discards::describe(it, &self.redrives, &self.draining, state, cx);
+                    |letter| discards::describe(letter, &self.redrives, &self.draining, state, cx);
                 ShareResponse::DescribeDeadLetters(dead_letters.iter().map(describe).collect())
             }
             ShareAction::DiscardDeadLetters(dead_letters) => ShareResponse::DiscardDeadLetters(

@@ -547,7 +547,7 @@ impl DeadLetters<'_> {
             return shares.call(log, DescribeDeadLetters(dead_letters)).await;
         }
         // Until the upgrade is finalized, the leader may run 0.1.0.
-        let sequences = Vec::from_iter(dead_letters.iter().map(|it| it.sequence));
+        let sequences = Vec::from_iter(dead_letters.iter().map(|letter| letter.sequence));
         let redriven =
             BTreeSet::from_iter(shares.call(log, FindRedriven(sequences.clone())).await?);
         let state = |sequence| {

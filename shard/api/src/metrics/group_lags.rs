@@ -14,9 +14,8 @@ use std::time::Duration;
 
 use corelog_engine::fairness::SharedLimit;
 use corelog_engine::ids::{CoreIndex, Offset, PartitionId, TenantId, TopicId};
-use corelog_engine::partition::hold::HeldData;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::PartitionDescription;
+use corelog_engine::request::{HeldData, PartitionDescription};
 use corelog_runtime::{clock, timeout};
 
 use super::exposition::Labels;

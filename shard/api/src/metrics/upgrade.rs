@@ -37,16 +37,8 @@ pub(crate) async fn preview_upgrade(context: &RequestContext) -> Result<HttpResp
 
 /// `None` if retention would wait for neither the messages nor the dead letters of the group.
 fn holding_group(figures: &GroupFigures<'_>, image: &Image) -> Option<HoldingGroup> {
-    let source = image.topic_named(figures.tenant, figures.topic)?;
-    let holds_messages =
-        source.settings.waits_for_groups() && source.settings.retention().ms.is_some();
-    let retry_topic = image.retry_topic(figures.group, source.id);
-    let policy = retry_topic.and_then(|topic| image.retry_policy(topic.id));
-    let target =
-        policy.and_then(|policy| image.topic_named(figures.tenant, &policy.dead_letter_topic));
-    let holds_dead_letters = target.is_some_and(|topic| {
-        topic.settings.waits_for_groups() || topic.settings_after_upgrade().is_some()
-    });
+    let (holds_messages, holds_dead_letters) =
+        image.waits_after_upgrade(figures.tenant, figures.group, figures.topic);
     let open = figures.dead_letters.saturating_add(figures.paused_keys);
     let dead_letters = if holds_dead_letters { open } else { 0 };
     (holds_messages || dead_letters > 0).then(|| HoldingGroup {

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use corelog_api::topics::{DeletionPreview, UnprocessedMessages};
 use corelog_engine::controller::TopicChange;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{Image, Isolation, OffsetQuery, TopicSettings};
+use corelog_engine::metadata::{Isolation, OffsetQuery, TopicSettings};
 use corelog_engine::operation::ToLeader;
 use corelog_engine::partition::query::FindAppendedBefore;
 use corelog_engine::rejection::Rejection;
@@ -22,6 +22,7 @@ use corelog_runtime::tenants::consume_budget;
 use corelog_tuning::quantity::Unit;
 
 use super::lag::{combine, retained_bytes};
+use crate::groups::service::lag::Lag;
 use crate::groups::service::work::Work;
 use crate::http::context::RequestContext;
 use crate::service::Service;
@@ -60,13 +61,13 @@ enum Wait {
 
 impl Extent {
     /// `None` if the new settings keep everything that the old ones keep.
-    fn of_settings(old: &TopicSettings, new: &TopicSettings, image: &Image) -> Option<Self> {
+    fn of_settings(old: &TopicSettings, new: &TopicSettings, lag: Lag<'_>) -> Option<Self> {
         if new.is_compacted() && !old.is_compacted() {
             return Some(Self::All);
         }
         let lowered =
             |old: Option<u64>, new: Option<u64>| new.filter(|new| old.is_none_or(|old| *new < old));
-        let wait = match (image.retention_waits(old), image.retention_waits(new)) {
+        let wait = match (lag.topic_waits(old), lag.topic_waits(new)) {
             (_, true) => Wait::Continues,
             (true, false) if new.retention().ms.is_some() => Wait::Ends,
             (_, false) => Wait::None,
@@ -271,9 +272,7 @@ async fn extent_of(
         ..TopicChange::default()
     };
     let plan = service.topics().alter(change).await?;
-    Ok(service
-        .shard
-        .image(|image| Extent::of_settings(current, &plan.settings, image)))
+    Ok(Extent::of_settings(current, &plan.settings, service.lag()))
 }
 
 /// Finds what would be deleted of each partition, and adds its size to `preview`.

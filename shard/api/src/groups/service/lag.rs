@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use corelog_engine::ids::{PartitionId, TenantId, TopicId};
 use corelog_engine::lag::LagSeries;
-use corelog_engine::metadata::{Isolation, Topic};
+use corelog_engine::metadata::{Isolation, Topic, TopicSettings};
 use corelog_engine::partition::gaps::{NextRecord, SEARCH_BYTES_MAX, search_read};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Fetch, FetchPartition, Request, Response};
@@ -140,6 +140,11 @@ impl Lag<'_> {
                 .and_then(|id| image.retry_policy(id));
             policy.map_or(Isolation::ReadCommitted, |policy| policy.isolation)
         })
+    }
+
+    /// Whether the retention of a topic with these settings waits for groups.
+    pub fn topic_waits(self, settings: &TopicSettings) -> bool {
+        (self.service.shard).image(|image| image.retention_waits(settings))
     }
 
     /// Whether the retention of `topic` waits for a group of its tenant.
