@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};
-use std::os::unix::process::CommandExt;
+use std::os::unix::process::{CommandExt, parent_id};
 use std::process::{ChildStdin, ExitCode, Stdio};
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -42,6 +42,7 @@ fn start_guard() -> io::Result<ChildStdin> {
     // In its own process group, the guard survives a signal to that of the worker.
     let mut guard = std::process::Command::new("/proc/self/exe")
         .arg0(PROGRAM)
+        .arg(std::process::id().to_string())
         .process_group(0)
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
@@ -106,7 +107,16 @@ impl Drop for Guarded {
     }
 }
 
-/// The main function of a guard.
+/// Waits until the kernel has given the worker's children another parent, which it does after it has closed the pipe. It
+/// sends SIGHUP to a process group that is stopped at that moment, which would end a command before its children are found.
+fn wait_until_orphaned() {
+    let worker = std::env::args().nth(1).and_then(|pid| pid.parse().ok());
+    while worker == Some(parent_id()) {
+        std::thread::sleep(Duration::from_millis(1));
+    }
+}
+
+/// The main function of a guard, whose argument is the process id of its worker.
 pub fn main() -> ExitCode {
     // A service manager sends SIGTERM to all processes, after which the worker still finishes its commands.
     let _ignored_signal = runtime().map(|runtime| {
@@ -135,6 +145,7 @@ pub fn main() -> ExitCode {
         }
     }
     abandoned.extend(running.into_values());
+    wait_until_orphaned();
     process_tree::kill(&abandoned);
     abandoned.retain(|root| root.pid.is_none());
     if !abandoned.is_empty() {
