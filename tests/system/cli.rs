@@ -308,7 +308,10 @@ fn topic_alter_is_atomic() {
     let both = "topic alter orders --partitions 4 --config retention.ms=1h";
     assert_eq!(
         shell.run(&format!("{both} --dry-run"), ""),
-        "topic orders: would be altered\n  partitions = 4\n  retention.ms = 3600000\n"
+        format!(
+            "topic orders: would be altered\n  partitions = 4\n  retention.ms = 3600000\nin cluster {}\n",
+            shell.broker.http_address()
+        )
     );
     assert_eq!(
         shell.run_json(&format!("{both} --dry-run"))[0]["dry_run"],

@@ -209,7 +209,7 @@ fn resume_both_keys(fixture: &Fixture) {
     assert_prints(fixture, reset, 1, "skipped or canceled");
     run(fixture, &format!("corelog {reset} --yes"));
     assert_eq!(consume("-g g -n 5").lines().count(), 5);
-    assert_prints(fixture, "group delete g", 0, "deleted");
+    assert_prints(fixture, "group delete g --yes", 0, "deleted");
     assert_prints(fixture, "group describe g", 1, "corelog group list");
 }
 
