@@ -117,7 +117,8 @@ def code(page):
 def missing_paths(page, line):
     for path in re.findall(r"(?:^|(?<=[\s=]))(?:\./)?([\w.-]+/[\w./*-]*)(?=$|[\s:#])", line):
         top = path.split("/")[0]
-        if top in ("target", "..", ".") or any(next(base.glob(path), None) for base in (ROOT, page.parent)):
+        # `text` is also the first part of a media type.
+        if top in ("target", "..", ".") or path == "text/plain" or any(next(base.glob(path), None) for base in (ROOT, page.parent)):
             continue
         # The guides also name the directories of a broker. The top-level pages may give only the end of a path.
         is_directory_gone = page.parent == ROOT and path.endswith("/") and not any(f"/{path}" in str(file) for file in files())
