@@ -54,7 +54,8 @@ fn check_window(site: &Site, _: &Value) {
 }
 
 fn check_window_later(site: &Site) {
-    wait::for_state(|| pay(site, "retained"), |status| status == "stored");
+    // Only a snapshot has the times of the ids. The window of one that is replayed from a segment may start again.
+    wait::for_state(|| pay(site, "deleted"), |status| status == "stored");
 }
 
 fn commit(fixture: &Fixture, group: &str, topic: &str, offset: u64) {
