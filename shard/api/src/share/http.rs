@@ -110,6 +110,7 @@ pub(crate) async fn fetch_leased(
             run_max: request.run_max,
         },
         worker: request.worker,
+        is_memberless: true,
         wait_until,
         // A counter could advance in step with other requests and always select the same partition.
         rotation: u128::from_be_bytes(random_id()) as usize,

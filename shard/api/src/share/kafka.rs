@@ -96,6 +96,7 @@ async fn respond(
                 call.service.group_settings().lease_ms(&request.group_id),
             )?,
             worker: WorkerId::of_member(&request.member_id),
+            is_memberless: false,
             wait_until: call.shard.now().monotonic.plus_ms(wait_ms),
             rotation,
             delivery: Delivery::ZeroCopy,

@@ -76,6 +76,8 @@ pub struct ShareFetchParameters {
     pub lease: LeaseRequest,
     /// The client, if it may also hold the messages of other fetches.
     pub worker: Option<WorkerId>,
+    /// Whether the client never joins the group, so that only its fetches show that it is running.
+    pub is_memberless: bool,
     /// When the fetch completes without messages.
     pub wait_until: Monotonic,
     /// The position of the log that is served first, modulo their number. Callers vary it.
@@ -248,12 +250,11 @@ struct Client {
     is_memberless: bool,
 }
 
-impl Client {
-    /// Only a member has a share session.
-    fn new(worker: Option<WorkerId>, lease: Option<LeaseRequest>) -> Self {
-        Self {
-            worker,
-            is_memberless: lease.is_some_and(|lease| lease.session.is_none()),
+impl ShareFetchParameters {
+    fn client(&self) -> Client {
+        Client {
+            worker: self.worker,
+            is_memberless: self.is_memberless,
         }
     }
 }
@@ -308,7 +309,7 @@ impl ShareFetcher<'_> {
             let wait_until = if may_wait { parameters.wait_until } else { now };
             let leases = service
                 .share_fetcher()
-                .wait_for_messages(&logs, Some(lease), parameters.worker, wait_until)
+                .wait_for_messages(&logs, Some(lease), parameters.client(), wait_until)
                 .await;
             let bytes = leases.bytes();
             let reservation = match parameters.delivery {
@@ -340,7 +341,7 @@ impl ShareFetcher<'_> {
         self.service
             .across_cluster()
             .share_fetcher()
-            .wait_for_messages(logs, None, parameters.worker, parameters.wait_until)
+            .wait_for_messages(logs, None, parameters.client(), parameters.wait_until)
             .await
             .deliver()
     }
@@ -349,7 +350,7 @@ impl ShareFetcher<'_> {
         self,
         logs: &[PartitionId],
         lease: Option<LeaseRequest>,
-        worker: Option<WorkerId>,
+        client: Client,
         wait_until: Monotonic,
     ) -> Leases {
         let now = || self.service.shard.now().monotonic;
@@ -372,7 +373,7 @@ impl ShareFetcher<'_> {
             } else {
                 retry_at
             };
-            let (mut leases, was_available) = self.fetch_from(&owners, lease, worker, until).await;
+            let (mut leases, was_available) = self.fetch_from(&owners, lease, client, until).await;
             leases.authorize();
             errors.extend(
                 leases
@@ -383,7 +384,7 @@ impl ShareFetcher<'_> {
             // After a long wait, the client may be closing, which would count as a failure of the suspect. Dropping
             // `leases` returns the suspect for the next fetch.
             if lease.is_some()
-                && worker.is_some()
+                && client.worker.is_some()
                 && waited_ms > ISOLATED_WAIT_MS_MAX
                 && leases.results().any(|leased| leased.is_isolated)
             {
@@ -459,11 +460,11 @@ impl ShareFetcher<'_> {
         self,
         owners: &[CoreLogs],
         lease: Option<LeaseRequest>,
-        worker: Option<WorkerId>,
+        client: Client,
         wait_until: Monotonic,
     ) -> (Leases, bool) {
         if let Some(lease) = lease
-            && let Some(leases) = self.lease_overdue(owners, lease, worker).await
+            && let Some(leases) = self.lease_overdue(owners, lease, client).await
         {
             return (leases, true);
         }
@@ -473,7 +474,6 @@ impl ShareFetcher<'_> {
             logs: core.logs.clone(),
             lease: direct,
         });
-        let client = Client::new(worker, lease);
         let mut responses = self.exchange(requests.collect(), client, wait_until).await;
         let mut merged = Leases::hold(self.service, Vec::new());
         let (Some(lease), None) = (lease, direct) else {
@@ -515,7 +515,7 @@ impl ShareFetcher<'_> {
         self,
         owners: &[CoreLogs],
         lease: LeaseRequest,
-        worker: Option<WorkerId>,
+        client: Client,
     ) -> Option<Leases> {
         let shard = &self.service.shard;
         let core = owners
@@ -526,7 +526,6 @@ impl ShareFetcher<'_> {
             logs: core.logs.clone(),
             lease: Some(lease),
         };
-        let client = Client::new(worker, Some(lease));
         let exchange = self.exchange(vec![request], client, shard.now().monotonic);
         let leases = timeout(OVERDUE_TIMEOUT, exchange).await?.pop();
         leases.filter(Leases::has_messages)
