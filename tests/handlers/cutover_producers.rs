@@ -108,7 +108,8 @@ fn other_producer_that_keeps_its_old_metadata_is_refused_once_and_disconnected()
         (!code.is_none()).then_some(code)
     });
     assert_eq!(error, ErrorCode::NOT_LEADER_OR_FOLLOWER);
-    // Nothing may overtake the retry.
+    // The client may refresh on this connection, but nothing may overtake the retry.
+    producer.metadata().unwrap();
     let later = producer.produce("t", 0, moving_batch(BatchOptions::default()));
     assert!(later.is_err());
     assert_eq!(stored(&fixture), acknowledged);

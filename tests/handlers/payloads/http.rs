@@ -112,7 +112,7 @@ fn default_topic_stores_what_fits_a_batch_inline_and_refuses_the_rest() {
         assert!(fixture.message("default", offset)["payload"] == fitting);
         let refused = publish(&"x".repeat(1_049_000));
         assert_eq!(error(&refused), "message_too_large");
-        let detail = refused.json().unwrap()["detail"].to_string();
+        let detail = String::from_utf8_lossy(&refused.body);
         assert!(detail.contains("set corelog.inline.max.bytes"), "{detail}");
     }
     assert!(fixture.objects().is_empty());
@@ -258,11 +258,14 @@ fn damaged_objects_are_never_returned_whole() {
 fn cluster_without_a_store_names_the_setting() {
     let fixture = Fixture::start_with_own_store(Setup::zones());
     let open = json!({ "size": 1, "sha256": sha256(b"x") });
-    for response in [
-        fixture.post("topics/videos/uploads", open),
-        fixture.publish_raw("videos", &sample(LARGE_BYTES, 0)),
+    success(&fixture.publish_raw("videos", &sample(LARGE_BYTES, 0)));
+    let session = fixture.post("topics/videos/uploads", open);
+    let too_large = fixture.publish_raw("videos", &sample(2 << 20, 0));
+    for (response, expected) in [
+        (session, "object_store_not_configured"),
+        (too_large, "message_too_large"),
     ] {
-        assert_eq!(error(&response), "object_store_not_configured");
+        assert_eq!(error(&response), expected);
         assert!(String::from_utf8_lossy(&response.body).contains("object_store_url"));
     }
 }

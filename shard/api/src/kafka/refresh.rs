@@ -5,7 +5,8 @@
 //!
 //! 1. The connection is closed.
 //! 2. If a new connection has moved keys, its producer gets NOT_LEADER_OR_FOLLOWER. An idempotent batch is stored first, so its retry
-//!    is a duplicate. For other producers a whole request is refused and the connection closed, so nothing overtakes its retry.
+//!    is a duplicate. For other producers a whole request is refused, and the connection ends at the next one, which could
+//!    overtake the retry.
 //! 3. After the cutover, the first batch with moved keys gets that error too, and its retry the real one.
 
 use std::cell::{Cell, RefCell};
@@ -16,7 +17,7 @@ use std::time::Duration;
 use corelog_engine::ids::TopicId;
 use corelog_engine::metadata::slots::{KeyCheck, SlotMap};
 use corelog_engine::time::Monotonic;
-use corelog_runtime::{clock, sleep};
+use corelog_runtime::{clock, sleep, timeout};
 
 use super::client_library::{ClientLibrary, Kind};
 use crate::service::catalog::read_slot_map;
@@ -26,8 +27,7 @@ use crate::shard::Shard;
 /// whichever broker the producer asks knows of the cutover too.
 const CUTOVER_POLL_MS: u64 = 250;
 
-/// How long the close waits for a moment without requests in flight, in milliseconds. A client that loses several requests may
-/// retry them in another order, unless it is idempotent.
+/// How long the close waits for a moment without requests in flight, in milliseconds, if it is safe without one.
 const QUIET_WAIT_MS: u64 = 500;
 
 /// How long a connection that begins with moved keys stays open, in milliseconds. Its producer has probably refreshed, and is
@@ -46,8 +46,21 @@ enum Close {
     #[default]
     Unneeded,
     Planned,
-    /// Due once no request is in flight, and at this time at the latest.
+    /// Due since this time.
     Due(Monotonic),
+    /// The client has seen the end of the connection, but what it has sent until then is still stored.
+    Half,
+}
+
+/// What a producer does about a request that the broker has discarded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Retries {
+    /// It has `acks=0`.
+    Never,
+    /// Several requests may be retried in another order.
+    #[default]
+    Unordered,
+    Ordered,
 }
 
 /// The progress of step 2.
@@ -59,6 +72,8 @@ enum Reminder {
     Watching(Monotonic),
     /// The next request for this topic is refused.
     Refusing(TopicId),
+    /// The client may still ask for the metadata on this connection.
+    Refused,
     Sent,
 }
 
@@ -74,8 +89,7 @@ pub(crate) struct Refresh {
     close: Cell<Close>,
     reminder: Cell<Reminder>,
     next_late_error: Cell<Monotonic>,
-    /// Whether the latest produce request had `acks=0`.
-    is_unacknowledged: Cell<bool>,
+    retries: Cell<Retries>,
     /// Whether the current request arrived while others were in flight.
     is_pipelined: Cell<bool>,
 }
@@ -90,7 +104,7 @@ impl Refresh {
             close: Cell::default(),
             reminder: Cell::default(),
             next_late_error: Cell::default(),
-            is_unacknowledged: Cell::default(),
+            retries: Cell::default(),
             is_pipelined: Cell::default(),
         }
     }
@@ -102,15 +116,19 @@ impl Refresh {
 
     /// Notes a produce request, and returns whether all its batches must be refused (step 2).
     pub fn on_produce(&self, acks: i16, has_topic: impl FnOnce(TopicId) -> bool) -> bool {
-        self.is_unacknowledged.set(acks == 0);
+        match (acks, self.retries.get()) {
+            (0, _) => self.retries.set(Retries::Never),
+            (_, Retries::Never) => self.retries.set(Retries::Unordered),
+            _ => {}
+        }
         let Reminder::Refusing(topic) = self.reminder.get() else {
             return false;
         };
         // A producer that pipelines is probably sending a backlog, and could reorder its retries.
         let is_refused = acks != 0 && !self.is_pipelined.get() && has_topic(topic);
         if is_refused {
-            self.reminder.set(Reminder::Sent);
-            self.close.set(Close::Due(Monotonic::default()));
+            self.reminder.set(Reminder::Refused);
+            self.close.set(Close::Unneeded);
         }
         is_refused
     }
@@ -126,6 +144,14 @@ impl Refresh {
         let kind = self.library.kind();
         if kind == Kind::Native || (kind == Kind::Unidentified && !self.is_only_node) {
             return false;
+        }
+        if self.retries.get() != Retries::Never {
+            let is_ordered = is_idempotent || kind == Kind::Prompt;
+            self.retries.set(if is_ordered {
+                Retries::Ordered
+            } else {
+                Retries::Unordered
+            });
         }
         let is_incomplete = |map: Option<&SlotMap>| map.is_some_and(|map| !map.is_complete());
         let is_behind =
@@ -154,35 +180,41 @@ impl Refresh {
             {
                 self.reminder.set(Reminder::Refusing(topic));
             }
-            Reminder::Watching(_) | Reminder::Refusing(_) | Reminder::Sent => {}
+            Reminder::Watching(_) | Reminder::Refusing(_) | Reminder::Refused | Reminder::Sent => {}
         }
         false
     }
 
-    /// Watches the topics of earlier batches for cutovers. Completes when the connection must be closed because of one.
-    pub async fn until_close(&self, shard: &Shard, is_idle: impl Fn() -> bool) {
-        loop {
+    /// Watches the topics of earlier batches for cutovers. Completes when the connection must be closed because of one, and
+    /// [`Self::is_half_closed`] then says how. `drained` completes once no request is in flight.
+    pub async fn until_close(&self, shard: &Shard, drained: impl Future<Output = ()>) {
+        let due_at = loop {
             let now = clock::monotonic();
-            let wake_at = match self.close.get() {
-                Close::Due(deadline) if now >= deadline || is_idle() => {
-                    return self.close.set(Close::Unneeded);
-                }
-                Close::Due(_) => now.plus_ms(1),
-                _ if self.slot_epochs.borrow().is_empty() => return std::future::pending().await,
-                _ if now >= self.next_poll.get() => {
-                    self.poll_cutovers(shard, now);
-                    continue;
-                }
-                _ => self.next_poll.get(),
-            };
-            sleep(Duration::from_micros(wake_at.0 - now.0)).await;
+            let next_poll = self.next_poll.get();
+            match self.close.get() {
+                Close::Due(since) => break since,
+                Close::Half => std::future::pending().await,
+                _ if self.slot_epochs.borrow().is_empty() => std::future::pending().await,
+                _ if now >= next_poll => self.poll_cutovers(shard, now),
+                _ => sleep(Duration::from_micros(next_poll.0 - now.0)).await,
+            }
+        };
+        let wait_ms = due_at.plus_ms(QUIET_WAIT_MS).ms_since(clock::monotonic());
+        match self.retries.get() {
+            // If it is never quiet, errors after the cutover are better than records in the wrong order.
+            Retries::Unordered => drained.await,
+            _ if wait_ms == 0 => {}
+            _ => _ = timeout(Duration::from_millis(wait_ms), drained).await,
+        }
+        if self.retries.get() == Retries::Never {
+            self.close.set(Close::Half);
         }
     }
 
     fn poll_cutovers(&self, shard: &Shard, now: Monotonic) {
         self.next_poll.set(now.plus_ms(CUTOVER_POLL_MS));
         if self.close.get() == Close::Planned {
-            self.close.set(Close::Due(now.plus_ms(QUIET_WAIT_MS)));
+            self.close.set(Close::Due(now));
         }
         self.slot_epochs.borrow_mut().retain(|topic, known| {
             let Some(epoch) = read_slot_map(shard, *topic, |map| map.map_or(0, SlotMap::epoch))
@@ -197,9 +229,14 @@ impl Refresh {
         });
     }
 
-    /// Whether the producer would not notice that the broker has discarded a request.
-    pub fn is_unacknowledged(&self) -> bool {
-        self.is_unacknowledged.get()
+    /// Whether the broker goes on reading after the close, because the producer would not repeat a discarded request.
+    pub fn is_half_closed(&self) -> bool {
+        self.close.get() == Close::Half
+    }
+
+    /// Whether a produce request must end the connection, because an earlier one was refused (step 2).
+    pub fn has_refused(&self) -> bool {
+        self.reminder.get() == Reminder::Refused
     }
 
     /// Whether a batch that has missed a cutover gets the error of step 3. Clients do not refresh after INVALID_PARTITIONS, and

@@ -4,6 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use corelog_batch::BatchError;
 use corelog_engine::batch_validation::{InvalidRecords, PublishRejection};
 use corelog_engine::producer::ConnectionOrder;
 use corelog_engine::rejection::Rejection;
@@ -20,6 +21,7 @@ use super::service::{PendingPublish, Produce, ProduceTarget};
 use crate::cluster::kafka::failover::{current_leader, wait_for_leader};
 use crate::counters::Counter;
 use crate::kafka::call::{Call, Disconnect, Pending, ResponseAction};
+use crate::kafka::client_library::Kind;
 use crate::kafka::refresh::Refresh;
 
 /// First version whose error responses include the current leader (KIP-951).
@@ -224,6 +226,20 @@ async fn build_response(
             && let Some(detail) = Box::pin(call.service.partitions().explain_hold(key, index)).await
         {
             response.error_message = Some(detail.into());
+        }
+        // Only the Rust client can use the object store instead.
+        if refresh.library.kind() == Kind::Native
+            && let Err(failure) = &outcome
+            && let Some(BatchError::TooLarge {
+                batch_bytes,
+                batch_bytes_max,
+            }) = failure.error
+        {
+            let message = format!(
+                "the batch has {batch_bytes} bytes, but the topic's max.message.bytes is {batch_bytes_max}; raise that, or set \
+                 corelog.inline.max.bytes on the topic so that larger payloads go to the object store (object_store_url)"
+            );
+            response.error_message = Some(message.into());
         }
         if let Some(invalid) = invalid_records {
             response.record_errors = record_errors(&invalid);

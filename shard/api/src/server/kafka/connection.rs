@@ -182,18 +182,14 @@ async fn read_request(
     reader: &mut FrameReader,
     slot: &ConnectionSlot,
 ) -> Result<(), Disconnect> {
+    let refresh = &connection.refresh;
     let cutover = async {
-        let refresh = &connection.refresh;
-        loop {
-            refresh
-                .until_close(&connection.shard, || queue.is_idle())
-                .await;
-            if !refresh.is_unacknowledged() {
-                return Err(Disconnect::Cutover);
-            }
-            // The client sees the end of the connection, and what it has sent until then is still stored.
-            connection.stream.shutdown_write().map_err(Disconnect::Io)?;
+        (refresh.until_close(&connection.shard, queue.drained())).await;
+        if !refresh.is_half_closed() {
+            return Err(Disconnect::Cutover);
         }
+        connection.stream.shutdown_write().map_err(Disconnect::Io)?;
+        std::future::pending().await
     };
     let bytes = futures_lite::future::or(cutover, reader.next_length(|| queue.is_idle())).await?;
     let mut arrived_at = clock::monotonic();
@@ -208,11 +204,22 @@ async fn read_request(
             "the broker's disk is hung",
         )));
     }
+    // The producer's next connection would overtake a backlog.
+    if refresh.is_half_closed()
+        && futures_lite::future::poll_once(queue.wait_for_capacity(bytes))
+            .await
+            .is_none()
+    {
+        return Err(Disconnect::Cutover);
+    }
     if !queue.wait_for_capacity(bytes).await {
         return Err(Disconnect::ClientClosed);
     }
     let shard = &connection.shard;
     let api = reader.peek_api(bytes).await?;
+    if api == Some(ApiKey::Produce) && refresh.has_refused() {
+        return Err(Disconnect::Cutover);
+    }
     let session = &connection.session;
     if api == Some(ApiKey::SaslHandshake) {
         connection
@@ -279,7 +286,7 @@ async fn read_request(
     } else {
         return Err(Disconnect::TooLarge(bytes));
     };
-    connection.refresh.on_request(!queue.is_idle());
+    refresh.on_request(!queue.is_idle());
     let started =
         start_request(connection, queue, frame, is_oversized, throttle, arrived_at).await?;
     queue.push(InFlightRequest {
