@@ -1,6 +1,7 @@
 //! Retention begins to wait for the groups and the dead letters of 0.1.0 when the upgrade is finalized.
 
 use std::fs::File;
+use std::thread;
 
 use corelog_harness::scratch::{Scratch, repository};
 use corelog_harness::wait;
@@ -43,6 +44,12 @@ fn finalization_lists_the_groups_that_then_hold_their_data() {
 
     site.finalize_upgrade();
     site.queue("unread").create("none").publish(&[("a", "")]);
+    // After a kill, the age of the latest records would start again. The brokers stop together, so that none waits for a quorum.
+    thread::scope(|scope| {
+        for broker in &mut site.zones.cluster.brokers {
+            scope.spawn(|| assert!(broker.stop().unwrap().success()));
+        }
+    });
     site.restart(clock_offset_ms + 20 * 24 * HOUR_MS);
     let log_start = |topic: &str| {
         let described = site.zones.get(&format!("/v1/topics/{topic}"));
