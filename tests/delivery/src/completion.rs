@@ -261,12 +261,18 @@ impl History {
             .clone()
             .filter(|offset| self.messages.contains_key(offset))
             .count();
+        // The group counts such a record as skipped if it has read it, and otherwise not at all.
+        let dispensed = self
+            .dispensable
+            .range(self.start_offset..)
+            .filter(|offset| **offset < self.log_start_offset && !self.gaps.contains(offset))
+            .count();
         check(
             COUNTS,
             "skipped",
             status.skipped,
             skipped.count(),
-            self.skips.len() + compacted,
+            self.skips.len() + compacted + dispensed,
         )?;
         let deleted = self.log_start_offset.saturating_sub(self.start_offset);
         check(
@@ -285,7 +291,7 @@ impl History {
             name,
             started,
             ended,
-            ended + status.skipped as usize + gaps.count(),
+            ended + status.skipped as usize + gaps.count() + dispensed,
         )
     }
 }

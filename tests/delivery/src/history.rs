@@ -308,6 +308,8 @@ pub struct History {
     /// The offsets of markers, of hidden aborted records and of repeated publishes, which are not messages, and those that
     /// compaction had removed when a broker read them.
     pub gaps: BTreeSet<u64>,
+    /// The offsets of aborted records, and of those that compaction may remove. Their deletion need not count as a loss.
+    pub dispensable: BTreeSet<u64>,
     /// The offsets of the messages that delete their key, except for aborted ones.
     pub tombstones: BTreeSet<u64>,
     /// The deliveries. Those in lost responses may be missing.

@@ -10,7 +10,7 @@ mod order_changes;
 mod plan;
 mod workers;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use corelog_engine::ids::{Offset, PartitionId, TopicId};
@@ -350,6 +350,7 @@ impl World {
             let History {
                 messages,
                 gaps,
+                dispensable,
                 tombstones,
                 ..
             } = &mut observed.history;
@@ -381,6 +382,17 @@ impl World {
                 if self.transactions.is_aborted(index) {
                     let offsets = base..base + sent.batch.timestamps.len() as u64;
                     tombstones.retain(|offset| !offsets.contains(offset));
+                    dispensable.extend(offsets);
+                }
+            }
+            if self.ledger.is_compacted(observed.source) {
+                let mut later_keys = BTreeSet::new();
+                for (offset, message) in messages.iter().rev() {
+                    let key = message.content.key.as_ref();
+                    let is_latest = key.is_some_and(|key| later_keys.insert(key));
+                    if !is_latest || tombstones.contains(offset) {
+                        dispensable.insert(*offset);
+                    }
                 }
             }
         }
