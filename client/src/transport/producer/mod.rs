@@ -103,7 +103,8 @@ impl<R: Runtime> Producer<R> {
     /// [`PublishError::Failed`] if the record is rejected or times out before it can be enqueued.
     pub async fn enqueue(&self, record: &ProducerRecord<'_>) -> Result<Delivery<R>, PublishError> {
         let size = record.value.map_or(0, <[u8]>::len) as u64;
-        let is_inline = self.is_inline(record.topic, size) == Ok(true);
+        let fits_batch = size <= crate::core::BATCH_BYTES_MAX as u64;
+        let is_inline = fits_batch && self.is_inline(record.topic, size) == Ok(true);
         let place = if is_inline && self.shared.key_queues.is_empty() {
             None
         } else {

@@ -30,6 +30,10 @@ const CUTOVER_POLL_MS: u64 = 250;
 /// How long the close waits for a moment without requests in flight, in milliseconds, if it is safe without one.
 const QUIET_WAIT_MS: u64 = 500;
 
+/// How long the close follows the last response to a producer without idempotence, in milliseconds. kafka-python discards a response
+/// that it reads together with the end of the stream, and repeats the batch. For a busy producer, this shrinks to 0 within a second.
+const SETTLE_MS: u64 = 50;
+
 /// How long a connection that begins with moved keys stays open, in milliseconds. Its producer has probably refreshed, and is
 /// sending its backlog. Frequent disconnects would raise its backoff above the grace period.
 const RECONNECTED_MS: u64 = 5_000;
@@ -202,7 +206,14 @@ impl Refresh {
         let wait_ms = due_at.plus_ms(QUIET_WAIT_MS).ms_since(clock::monotonic());
         match self.retries.get() {
             // If it is never quiet, errors after the cutover are better than records in the wrong order.
-            Retries::Unordered => drained.await,
+            Retries::Unordered => {
+                drained.await;
+                let waited_ms = clock::monotonic().ms_since(due_at);
+                let settle_ms = SETTLE_MS.saturating_sub(waited_ms / 20);
+                if settle_ms > 0 {
+                    sleep(Duration::from_millis(settle_ms)).await;
+                }
+            }
             _ if wait_ms == 0 => {}
             _ => _ = timeout(Duration::from_millis(wait_ms), drained).await,
         }
