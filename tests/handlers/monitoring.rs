@@ -109,6 +109,7 @@ const LOADS: &[&str] = &[
 /// The metrics that the test of their fault or program checks: its file, and their names with `*` after any part that it omits.
 const ELSEWHERE: &[(&str, &str)] = &[
     ("../tools/canary/src/tests", "canary_order_violations_total"),
+    ("handlers/delivery/holds", "group_held_bytes"),
     ("handlers/payloads/http", "payload_transfers_total"),
     ("handlers/security/tokens", "jwks_load_failures_total"),
     ("handlers/tiering", "scrub_errors_total batches_repaired_total"),
