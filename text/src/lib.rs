@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 use std::path::Path;
 
-use encoding_rs_io::DecodeReaderBytesBuilder;
+use encoding_rs_io::{DecodeReaderBytes, DecodeReaderBytesBuilder};
 
 /// The limit of a file whose format has none, which ends the read of a device or of a wrong file.
 pub const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -16,14 +16,28 @@ pub const FILE_BYTES_MAX: u64 = 16 << 20;
 ///
 /// # Errors
 /// Those of the first read from `source`.
-pub fn decode<'a>(mut source: impl BufRead + 'a) -> io::Result<Box<dyn Read + 'a>> {
+pub fn decode(mut source: impl BufRead) -> io::Result<impl Read> {
     // The decoder waits for three bytes, and would hold back a shorter first line of a pipe or a terminal.
     if let [] | [b'\n', ..] | [_, b'\n', ..] = source.fill_buf()? {
-        return Ok(Box::new(source));
+        return Ok(Decoded::Unmarked(source));
     }
     let mut decoder = DecodeReaderBytesBuilder::new();
     decoder.utf8_passthru(true).strip_bom(true);
-    Ok(Box::new(decoder.build(source)))
+    Ok(Decoded::Sniffed(decoder.build(source)))
+}
+
+enum Decoded<R> {
+    Unmarked(R),
+    Sniffed(DecodeReaderBytes<R, Vec<u8>>),
+}
+
+impl<R: Read> Read for Decoded<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Self::Unmarked(source) => source.read(buffer),
+            Self::Sniffed(decoder) => decoder.read(buffer),
+        }
+    }
 }
 
 /// Reads all of `source` with [`decode`], for a parser that accepts CRLF and skips bytes that are not UTF-8.

@@ -508,7 +508,7 @@ fn contents(directory: &Path) -> BTreeMap<PathBuf, Option<Vec<u8>>> {
 fn directory_of_an_earlier_format_is_refused_and_left_unchanged() {
     let scratch = Scratch::new("earlier-directory").unwrap();
     let data = scratch.path().join("data");
-    let mut broker = start(&data, Vec::new());
+    let mut broker = start(&data, Vec::new(), Vec::new());
     let mut kafka = broker.kafka().unwrap();
     create_topics(&mut kafka, "262144");
     Manifest::default().publish(
