@@ -44,7 +44,10 @@ pub(super) fn find_lowest<'a>(
                     .offsets
                     .get(&id)
                     .and_then(|stored| stored.offset.position());
-                let Some(offset) = committed.or_else(|| group.initial_offset(id, image)) else {
+                // Members read all partitions of a topic, but some clients commit only those in which they have read something.
+                let unread = (!group.protocol_type.is_empty()).then_some(Offset::ZERO);
+                let initial = || group.initial_offset(id, image).or(unread);
+                let Some(offset) = committed.or_else(initial) else {
                     continue;
                 };
                 let key = (id, idle_ms >= ABANDONED_AFTER_MS);

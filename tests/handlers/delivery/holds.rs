@@ -174,6 +174,30 @@ fn slowest_group_holds_data_until_it_is_deleted_or_opts_out() {
 }
 
 #[test]
+fn group_of_members_holds_the_partitions_in_which_it_has_not_committed_yet() {
+    let fixture = Fixture::standalone();
+    for topic in ["subscribed", "assigned"] {
+        fixture.create_topic(topic, 2, expiring(true));
+        commit(&fixture, topic, topic, 0);
+    }
+    let join = json!({ "topics": ["subscribed"] });
+    let member = fixture.post("/v1/groups/subscribed/members:join", join);
+    let leave = json!({ "member_id": member["member_id"] });
+    fixture.post("/v1/groups/subscribed/members:leave", leave);
+    for topic in ["subscribed", "assigned"] {
+        fixture.publish_json(topic, json!([{ "partition": 1, "payload": "first" }]));
+    }
+    let log_start = |topic: &str| {
+        fixture.get(&format!("/v1/topics/{topic}"))["partition_states"][1]["log_start_offset"]
+            .take()
+    };
+    let clock = fixture.cluster.clock;
+    clock.advance_until("the message expires", || log_start("assigned") == 1);
+    await_holders(&fixture, "held_data", &["subscribed"]);
+    assert_eq!(log_start("subscribed"), 0);
+}
+
+#[test]
 fn size_limit_and_purge_do_not_wait() {
     let fixture = Fixture::standalone();
     fixture.create_topic("t", 1, expiring(true));

@@ -390,7 +390,7 @@ fn topic_series(lags: Lags, shares: &ShareStatuses, logs: &Logs) -> Vec<(TopicId
                 let held = logs[id].ok().and_then(|log| log.held);
                 let position = lag
                     .cursor()
-                    .filter(|_| lag.committed.is_some() && !lag.is_shadow);
+                    .filter(|_| (lag.committed.is_some() || lag.share.is_none()) && !lag.is_shadow);
                 series.held.extend(
                     position
                         .zip(held)
