@@ -323,8 +323,10 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
     }
     let reached_eof = read.map_err(|failure| {
         Failure::new(format!(
-            "{}; the preceding {} lines were sent and {} were acknowledged",
-            failure.message, publisher.summary.records, publisher.summary.acknowledged
+            "{}; of the preceding {}, the brokers have acknowledged {}",
+            failure.message,
+            counted(publisher.summary.records, "line"),
+            publisher.summary.acknowledged
         ))
     })?;
     let printed = output.result(&publisher.summary, |summary| {

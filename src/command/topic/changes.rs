@@ -23,6 +23,7 @@ use crate::table::{Table, cell, optional_cell};
 use crate::units::{counted, format_duration_ms, parse_setting};
 
 const RETENTION: &str = "retention.ms";
+const RETENTION_WAIT: &str = "corelog.retention.wait";
 
 /// Arguments of `alter`.
 #[derive(Args, Debug)]
@@ -191,6 +192,7 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
     // The broker knows a delay only once a group has read the message, so any stored message may have one.
     if let Some((previous_ms, new_ms)) = previous_retention_ms.zip(new_retention_ms)
         && new_ms < previous_ms
+        && setting(&brokers, topic, RETENTION_WAIT).as_deref() != Some("true")
         && describe().is_ok_and(|topic| has_records(&topic))
     {
         output.note(&format!(
@@ -203,7 +205,7 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
     if ends_wait {
         let command = ShellCommand::new("topic alter")
             .operand(topic)
-            .option("config", "corelog.retention.wait=true");
+            .option("config", format!("{RETENTION_WAIT}=true"));
         output.note(&format!(
             "with this change, the retention of {topic} no longer waits for the messages that groups have not finished; to keep waiting, run `{command}`"
         ));
@@ -212,7 +214,9 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
         output.note(&format!(
             "the keys of {topic} fit several partitioners, so the next keys choose one; if different clients publish to it, name that of \
              its Kafka producers with `{}`, where NAME is murmur2, crc32 or fnv1a (docs/partitions.md)",
- ShellCommand::new("topic alter").operand(topic).option("config", "corelog.partitioner=NAME")
+            ShellCommand::new("topic alter")
+                .operand(topic)
+                .option("config", "corelog.partitioner=NAME")
         ));
     }
     let status = if dry_run {
@@ -274,14 +278,15 @@ fn slot_of(description: &TopicDescription<'_>, key: &str) -> Option<u32> {
     table.slot_of(key.as_bytes())
 }
 
-/// The retention in effect, unless the principal may not read it.
+/// The value in effect, unless the principal may not read it.
+fn setting(brokers: &AdminClient, topic: &str, name: &str) -> Option<String> {
+    let described = brokers.call(&operations::describe_topic_settings(topic));
+    let mut settings = described.ok()?.settings.into_iter();
+    Some(settings.find(|setting| setting.name == name)?.value)
+}
+
 fn retention_ms(brokers: &AdminClient, topic: &str) -> Option<u64> {
-    let settings = brokers
-        .call(&operations::describe_topic_settings(topic))
-        .ok()?
-        .settings;
-    let setting = settings.iter().find(|setting| setting.name == RETENTION)?;
-    parse_retention(&setting.value)
+    parse_retention(&setting(brokers, topic, RETENTION)?)
 }
 
 /// A negative retention is unlimited.

@@ -258,9 +258,6 @@ fn explain_problem(problem: &Problem) -> String {
         "not_paused" => {
             "`corelog group paused` shows the paused keys, and `corelog trace` the offsets of a key"
         }
-        "non_empty_group" if !message.contains("stop them first") => {
-            "stop its consumers first, and let their leases expire"
-        }
         "unknown_tenant" => "`corelog tenant list` shows the existing tenants",
         "unknown_user" => "`corelog user list` shows the existing users",
         _ if message.contains("requires TLS") => "pass --profile, --ca-file or --tls",

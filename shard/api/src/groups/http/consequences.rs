@@ -150,7 +150,7 @@ pub(super) async fn of_reset(
         clauses.count(
             work.dead_letters,
             "dead letter",
-            "delivers up to {} again, or gives up those that pause a key and precede the new offset",
+            "delivers up to {} again; one before the new offset is given up instead if it pauses a key",
         );
     } else {
         clauses.count(
