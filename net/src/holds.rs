@@ -15,8 +15,8 @@ pub fn release_command(group: &str, tenant: Option<&str>) -> String {
     }
 }
 
-/// The message of a publish that `obstacle` has caused to be refused.
-pub fn explain_refusal(obstacle: &Obstacle) -> String {
+/// The message of a publish to the topic `refusing` that `obstacle` has caused to be refused.
+pub fn explain_refusal(obstacle: &Obstacle, refusing: &str) -> String {
     let cause = match obstacle {
         Obstacle::Unfinished(group) => format!(
             "group {group} has not finished messages that are older than the topic's retention; let it catch up, or give them up with {}",
@@ -27,6 +27,7 @@ pub fn explain_refusal(obstacle: &Obstacle) -> String {
             ShellCommand::new("dlq discard")
                 .operand(group)
                 .option("topic", topic)
+                .option("dead-letter-topic", refusing)
         ),
         Obstacle::Unreadable => String::from(
             "retention cannot read the position of a group; check `corelog cluster health`",

@@ -43,5 +43,13 @@ fn format_finding(finding: &AttentionItem, flags: &[String]) -> String {
     if let Some(command) = &finding.command {
         text += &format!("\n  see:  {}", escape(&with_flags(command, flags)));
     }
-    format!("{text}\n  next: {}", escape(&finding.remedy))
+    // The only complete command of a remedy changes a group, so it must not reach another cluster.
+    let remedy = match finding.remedy.find("corelog group settings ") {
+        Some(start) => {
+            let (advice, command) = finding.remedy.split_at(start);
+            format!("{advice}{}", with_flags(command, flags))
+        }
+        None => finding.remedy.clone(),
+    };
+    format!("{text}\n  next: {}", escape(&remedy))
 }

@@ -18,7 +18,7 @@ use corelog_api::dead_letters::{
 };
 use corelog_api::share::ErrorClass;
 use corelog_api::{Field, Operation, Verbatim, operations};
-use corelog_cli::shell::ShellCommand;
+use corelog_cli::shell::{self, ShellCommand};
 use corelog_client::admin::{AdminClient, AdminError};
 use corelog_client::core::{ConsumerSettings, StartAt};
 use corelog_client::tokio::Consumer;
@@ -291,6 +291,10 @@ fn dead_letters(
         let page = page?;
         if index == 0 {
             note_pending(page.dead_letters_pending, output);
+            for other in &page.other_dead_letter_topics {
+                let flag = shell::option("dead-letter-topic", other);
+                output.note(&format!("the group has also sent dead letters to another topic; add {flag} to reach those"));
+            }
         }
         for entry in page.verbatim_items() {
             entries.push(decoder.attach(topic, entry, |entry| &entry.message));

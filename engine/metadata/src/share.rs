@@ -89,6 +89,9 @@ pub struct Subscription {
     /// Recent redrives into this subscription, oldest first.
     #[cbor(n(5), decode_with = "bounded::<REDRIVES_MAX, _, _>")]
     pub redrives: Vec<Redrive>,
+    /// The latest topics that have received its dead letters before the group's setting changed, oldest first.
+    #[n(6)]
+    pub former_dead_letter_topics: Option<Vec<TopicId>>,
 }
 
 /// Omits the secret.

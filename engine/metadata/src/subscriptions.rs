@@ -14,6 +14,7 @@
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 use corelog_base::ids::{PartitionId, TenantId, TopicId};
 use corelog_base::rejection::{DetailedRejection, Rejection};
@@ -170,6 +171,19 @@ impl Image {
             creates_dead_letter_topic: config.dead_letter_topic().is_none(),
             isolation: config.isolation(self.feature_level),
         })
+    }
+
+    /// The existing topics that may have dead letters of a retry topic: the former ones, and then the current one.
+    pub fn dead_letter_topics(&self, retry_topic: &Topic) -> Vec<TopicId> {
+        let policy = self.retry_policy(retry_topic.id);
+        let current = policy
+            .and_then(|policy| self.topic_named(&retry_topic.tenant, &policy.dead_letter_topic))
+            .map(|topic| topic.id);
+        let subscription = retry_topic.subscription.iter();
+        let former =
+            subscription.flat_map(|found| found.former_dead_letter_topics.iter().flatten());
+        let former = former.filter(|id| Some(**id) != current && self.topic(**id).is_some());
+        former.copied().chain(current).collect()
     }
 
     /// An existing topic is preferred, so the name does not change when a colliding topic is deleted.

@@ -121,6 +121,7 @@ pub fn subscribe(
                 start_offsets: request.start_offsets.clone(),
                 secret: (secret as u64, (secret >> 64) as u64),
                 redrives: Vec::new(),
+                former_dead_letter_topics: None,
             },
             partitions,
         },

@@ -36,7 +36,7 @@ pub(super) fn find_lowest<'a>(
             if requested.is_empty() || !may_hold() {
                 continue;
             }
-            let Some(idle_ms) = group.idle_ms(topic, clock, now) else {
+            let Some(idle_ms) = group.idle_ms(topic, image, clock, now) else {
                 continue;
             };
             for &id in requested {
@@ -80,10 +80,18 @@ impl Group {
         })
     }
 
-    /// For how long the group has had no member and has not committed to `topic`. `None` if it has no member, and a mirror
-    /// has written all those offsets.
-    fn idle_ms(&self, topic: TopicId, clock: &ExpiryClock, now: Now) -> Option<u64> {
-        if self.phase != Phase::Empty {
+    /// For how long the group has neither had a member that reads `topic` nor committed to it. `None` if it has no such member,
+    /// and a mirror has written all those offsets.
+    fn idle_ms(&self, topic: TopicId, image: &Image, clock: &ExpiryClock, now: Now) -> Option<u64> {
+        let is_read = match self.phase {
+            Phase::Empty => false,
+            Phase::Stable if self.has_consumer_protocol() => {
+                self.read_topics(image).contains(&topic)
+            }
+            // The subscriptions are changing, or are opaque.
+            _ => true,
+        };
+        if is_read {
             return Some(0);
         }
         let offsets = self.offsets.range(topic_range(topic));

@@ -23,6 +23,9 @@ use crate::time::Monotonic;
 /// How long a verdict releases segments, in milliseconds. A reset can move a group back at any time.
 const RELEASE_MS: u64 = 5_000;
 
+/// How long nothing expires after a new subscription has asked for its start, in milliseconds.
+const SUBSCRIBING_MS: u64 = 10_000;
+
 /// The pause after a survey that has ended at the same obstacle as the last, in milliseconds. It doubles each time, unless space is short.
 const SURVEY_PAUSE_MS: core::ops::RangeInclusive<u64> = 1_000..=30_000;
 
@@ -137,6 +140,9 @@ impl Store {
     pub(crate) fn expirable_end(&self, env: &Environment) -> Offset {
         if !self.waits_for_groups(env) {
             return Offset(u64::MAX);
+        }
+        if env.now.monotonic < self.expires_from {
+            return Offset::ZERO;
         }
         let is_recent = |hold: &&Hold| env.now.monotonic.ms_since(hold.surveyed_at) < RELEASE_MS;
         let hold = self.hold.as_deref().filter(is_recent);
@@ -300,6 +306,16 @@ impl Replica {
         hold.surveyed_at = cx.now;
         if self.store.log.phase() == LogPhase::Ready {
             self.apply_retention(cx);
+        }
+    }
+
+    /// Keeps the records from the returned offset until a subscription that starts there has had time to commit.
+    pub(super) fn pause_expiry(&mut self, now: Monotonic) -> Offset {
+        let store = &mut self.store;
+        store.expires_from = now.plus_ms(SUBSCRIBING_MS);
+        match store.tiering().governing() {
+            Some(_) => store.log_start(),
+            None => store.log_start().max(store.log.next_start()),
         }
     }
 

@@ -86,6 +86,13 @@ requests! {
         retry: RetrySafety::ReadOnly,
     }
 
+    /// Stops expiry for a few seconds, and returns the first offset that a new subscription can rely on. It needs feature level 3.
+    #[n(9)]
+    PauseExpiry -> Offset {
+        access: TopicAccess::Read,
+        retry: RetrySafety::ReadOnly,
+    }
+
     /// The offsets without a message below an offset, including deleted ones. It needs feature level 3.
     #[n(12)]
     FindVoids(#[n(0)] end: Offset) -> Voids {
@@ -106,7 +113,7 @@ pub struct RecentMessageList {
 }
 
 impl Query {
-    pub(crate) fn evaluate(self, leader: &Replica, now: Monotonic) -> QueryResponse {
+    pub(crate) fn evaluate(self, leader: &mut Replica, now: Monotonic) -> QueryResponse {
         match self {
             Self::DescribeProducers => {
                 QueryResponse::DescribeProducers(leader.producers().active().collect())
@@ -131,6 +138,7 @@ impl Query {
             Self::DescribeObstacle => {
                 QueryResponse::DescribeObstacle(leader.store.obstacle().cloned())
             }
+            Self::PauseExpiry => QueryResponse::PauseExpiry(leader.pause_expiry(now)),
             Self::FindVoids(end) => {
                 let voids = leader.producers().transactions().voids();
                 QueryResponse::FindVoids(voids.within(Offset::ZERO..end))

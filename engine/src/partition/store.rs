@@ -101,6 +101,8 @@ pub(crate) struct Store {
     pub(super) tiering: Option<Box<Tiering>>,
     pub(super) proposed_start: ProposedStart,
     pub(super) hold: Option<Box<super::hold::Hold>>,
+    /// Until then, retention that waits for groups deletes nothing.
+    pub(super) expires_from: Monotonic,
     /// When the local log start offset last advanced.
     pub(super) start_changed_at: Monotonic,
     pub(crate) meter: LoadMeter,
@@ -132,6 +134,7 @@ impl Store {
             tiering: None,
             proposed_start: Default::default(),
             hold: None,
+            expires_from: Monotonic::default(),
             start_changed_at: Monotonic::default(),
             meter: LoadMeter::default(),
             ingress: Traffic::default(),

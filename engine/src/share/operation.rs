@@ -207,9 +207,9 @@ requests! {
         needs_writable_log: true,
     }
 
-    /// Gives up those of these dead letters that are open, and returns the new state of each.
+    /// Gives up those of these dead letters that are open, and returns the previous state of each. `None` if it stays open.
     #[n(33)]
-    DiscardDeadLetters(#[n(0)] dead_letters: Vec<DeadLetterRef>) -> Vec<DeadLetterState> {
+    DiscardDeadLetters(#[n(0)] dead_letters: Vec<DeadLetterRef>) -> Vec<Option<DeadLetterState>> {
         access: Access::Consume,
         retry: RetrySafety::Idempotent,
         needs_writable_log: true,

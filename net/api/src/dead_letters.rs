@@ -185,6 +185,9 @@ pub enum DeadLetterState {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(bound = ""))]
 pub struct DeadLetterList<M = Message> {
     pub dead_letter_topic: String,
+    /// The other topics to which the group has sent dead letters. Name one as `dead_letter_topic` to reach those.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub other_dead_letter_topics: Vec<String>,
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<DeadLetter>))]
     pub dead_letters: Vec<DeadLetter<M>>,
     /// Null on the last page. Earlier pages may be empty.

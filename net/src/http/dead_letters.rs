@@ -145,6 +145,7 @@ fn dead_letter_view(topic: &str, entry: DeadLetterEntry) -> api::DeadLetter<Mess
 pub fn dead_letters_response(topic: &str, page: DeadLetterPage) -> HttpResponse {
     let list = api::DeadLetterList {
         dead_letter_topic: page.dead_letter_topic,
+        other_dead_letter_topics: page.other_topics,
         dead_letters_pending: page.pending,
         dead_letters: page
             .entries

@@ -34,6 +34,8 @@ pub struct DeadLetterQuery {
 pub struct DeadLetterPage {
     /// The name of the dead-letter topic.
     pub dead_letter_topic: String,
+    /// The other topics to which the group has sent dead letters.
+    pub other_topics: Vec<String>,
     /// The dead letters, in the order of that topic's partitions and offsets.
     pub entries: Vec<DeadLetterEntry>,
     /// Where the next page starts.

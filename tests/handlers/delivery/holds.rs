@@ -346,6 +346,23 @@ fn consumer_group_gives_way_after_three_days_without_a_member() {
 }
 
 #[test]
+fn running_group_gives_way_in_a_topic_that_it_has_left() {
+    let mut fixture = Fixture::standalone();
+    for topic in ["left", "read"] {
+        fixture.create_topic(topic, 1, json!({}));
+        fixture.publish(topic, &[("key", "0")]);
+        commit(&fixture, "g", topic, 0);
+    }
+    fixture.cluster.clock.jump(DAY * 4);
+    let join = json!({ "topics": ["read"], "session_timeout_ms": 1_800_000 });
+    fixture.post("/v1/groups/g/members:join", join);
+    make_nearly_low(&mut fixture.cluster.brokers[0]);
+    await_log_start(&fixture, "left", 1);
+    await_refusal(&fixture, "read");
+    assert_eq!(log_start(&fixture, "read"), Some(0));
+}
+
+#[test]
 fn dead_letter_stays_until_it_is_redriven_skipped_or_discarded() {
     let fixture = Fixture::standalone();
     let group = Group::create(&fixture, "g", 1, "key");
@@ -407,6 +424,12 @@ fn discard_survives_a_restart_and_ends_the_finding() {
     assert_eq!(group.preview(json!({})), [10, 0, 0]);
     assert_eq!(group.redrive(json!({})), [0, 10, 0]);
     await_holders(&fixture, "dead_letters", &[]);
+    let reset = json!({ "topic": "g", "to": "earliest", "dry_run": true });
+    let preview = fixture.post("/v1/groups/g/offsets:reset", reset);
+    assert!(
+        preview["consequences"].to_string().contains("skipped"),
+        "{preview}"
+    );
 }
 
 #[test]
@@ -434,6 +457,17 @@ fn former_dead_letter_topic_keeps_its_dead_letters_until_their_group_is_deleted(
         await_log_start(&fixture, "control", offset);
     }
     assert_eq!(log_start(&fixture, "former"), Some(1));
+    await_holders(&fixture, "dead_letters", &["g"]);
+    let listed = fixture.get("/v1/groups/g/dead-letters?topic=g");
+    assert_eq!(listed["other_dead_letter_topics"], json!(["former"]));
+    let group_preview = fixture.get("/v1/groups/g/deletion-preview");
+    let topic_preview = fixture.post("/v1/topics/former/messages:preview-deletion", json!({}));
+    for preview in [group_preview, topic_preview] {
+        assert!(
+            preview["warning"].to_string().contains("1 dead letter"),
+            "{preview}"
+        );
+    }
 
     let clock = fixture.cluster.clock;
     clock.advance_until("the group is deleted", || {

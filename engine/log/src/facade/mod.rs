@@ -364,6 +364,11 @@ impl Log {
         self.log_start_offset().offset
     }
 
+    /// The value of [`Self::start`] once all its changes are durable.
+    pub fn next_start(&self) -> Offset {
+        self.store.state.latest().start
+    }
+
     /// The log start offset and the epoch of the preceding record.
     pub fn log_start_offset(&self) -> LogStart {
         self.store.state.log_start()

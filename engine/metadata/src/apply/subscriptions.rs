@@ -11,9 +11,11 @@ use siphasher::sip128::SipHasher24;
 use crate::share::SubscriptionKind;
 use crate::topic_name::retry_topic_name;
 use crate::{
-    Applied, ApplyError, GroupConfigChange, GroupSetting, Image, PartitionAssignment,
+    Applied, ApplyError, FeatureLevel, GroupConfigChange, GroupSetting, Image, PartitionAssignment,
     SubscriptionCreated, Topic, TopicSettings, TopicTag,
 };
+
+const FORMER_DEAD_LETTER_TOPICS_MAX: usize = 8;
 
 impl Image {
     pub(super) fn create_subscription(
@@ -128,6 +130,10 @@ impl Image {
         let config = self
             .changed_group_config(change)
             .map_err(ApplyError::Delivery)?;
+        let previous = self.group_config(change.tenant, &change.group);
+        if previous.dead_letter_topic() != config.dead_letter_topic() {
+            self.remember_dead_letter_topics(change);
+        }
         let groups = self.group_configs.entry(change.tenant).or_default();
         if config.values().is_empty() {
             groups.remove(&change.group)
@@ -138,5 +144,23 @@ impl Image {
             self.group_configs.remove(&change.tenant);
         }
         Ok(Applied::GroupConfig)
+    }
+
+    /// Notes the dead-letter topics that a group is about to leave, because they may have open dead letters.
+    fn remember_dead_letter_topics(&mut self, change: &GroupConfigChange) {
+        let tenant = self.registry.tenant(change.tenant);
+        let Some(tenant) = tenant.filter(|_| self.feature_level >= FeatureLevel::V0_2) else {
+            return;
+        };
+        let retry_topics = self.retry_topics_of(&tenant.name, &change.group);
+        let used =
+            Vec::from_iter(retry_topics.map(|topic| (topic.id, self.dead_letter_topics(topic))));
+        for (id, mut topics) in used {
+            topics.drain(..topics.len().saturating_sub(FORMER_DEAD_LETTER_TOPICS_MAX));
+            let topic = self.topics.get_mut(&id);
+            if let Some(subscription) = topic.and_then(|topic| topic.subscription.as_mut()) {
+                subscription.former_dead_letter_topics = Some(topics);
+            }
+        }
     }
 }

@@ -2,7 +2,9 @@
 
 use super::harness::{Broker, ORDERS, partition};
 use crate::ids::Offset;
+use crate::partition::query::Query;
 use crate::rejection::Rejection;
+use crate::request::Request;
 
 #[test]
 fn records_of_a_slow_partition_expire_soon_after_a_day() {
@@ -42,4 +44,19 @@ fn nothing_expires_while_a_position_cannot_be_read() {
     assert_eq!(start_after_a_minute(&mut broker), Offset(0));
     broker.drops_initializations = false;
     assert_eq!(start_after_a_minute(&mut broker), Offset(1));
+}
+
+#[test]
+fn nothing_expires_while_a_subscription_is_being_created() {
+    let mut broker = Broker::new();
+    let log = partition(ORDERS, 0);
+    let configs = [("retention.ms", "1000"), ("corelog.retention.wait", "true")];
+    broker.configure(ORDERS, &configs);
+    broker.publish(log, 0).unwrap();
+    broker.send(Request::Query(log, Query::PauseExpiry));
+    for start in [0, 1] {
+        (0..9).for_each(|_| broker.advance_ms(1_000));
+        let log = broker.core.replica(log).unwrap().log();
+        assert_eq!(log.start(), Offset(start));
+    }
 }

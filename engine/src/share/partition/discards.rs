@@ -39,32 +39,31 @@ pub(super) fn describe(
     }
 }
 
-/// Closes the open dead letters, and resumes the keys that they pause. One stays open if there is no room for its mark.
+/// Closes the open dead letters, and resumes the keys that they pause. Returns their previous states, and `None` for one that stays
+/// open because there is no room for its mark.
 pub(super) fn discard(
     dead_letters: &[DeadLetterRef],
     redrives: &mut Redrives,
     draining: &Draining,
     state: &mut State,
     cx: &mut ShareContext,
-) -> Vec<DeadLetterState> {
+) -> Vec<Option<DeadLetterState>> {
     let discard = |dead_letter: &DeadLetterRef| {
         let previous = describe(dead_letter, redrives, draining, state, cx);
-        let mark = previous
-            .is_open()
-            .then(|| redrives.discard(dead_letter.sequence));
-        let Some(entry) = mark.flatten() else {
-            return previous;
-        };
+        if !previous.is_open() {
+            return Some(previous);
+        }
+        let entry = redrives.discard(dead_letter.sequence)?;
         state.write(Entry::Redrive(entry));
         let totals = &mut state.progress.totals;
         totals.discarded = Some(totals.discarded.unwrap_or(0).saturating_add(1));
         let offset = dead_letter.message.offset.0;
+        state.progress.totals.record_skip(offset + 1);
         if is_paused(offset, state) {
-            state.progress.totals.record_skip(offset + 1);
             state.write(Entry::Unparked(offset));
         }
         state.end_transition(cx);
-        DeadLetterState::Discarded
+        Some(previous)
     };
     dead_letters.iter().map(discard).collect()
 }

@@ -273,6 +273,7 @@ fn delivery_record() -> impl Strategy<Value = MetadataRecord> {
                     start_offsets: Vec::new(),
                     secret: (1, 2),
                     redrives: Vec::new(),
+                    former_dead_letter_topics: None,
                 },
                 partitions: vec![assignment],
             })),

@@ -276,6 +276,7 @@ fn delivery_records() -> (Vec<MetadataRecord>, Image) {
                 start_offsets: vec![Offset(1)],
                 secret: (2, 3),
                 redrives: Vec::new(),
+                former_dead_letter_topics: None,
             },
             partitions: assign(4),
         })),

@@ -388,6 +388,22 @@ impl DeadLetters<'_> {
         Ok(scope)
     }
 
+    /// The other topics that may have dead letters of the subscription, as far as the principal may describe them.
+    fn other_topics(self, scope: &Scope) -> Vec<String> {
+        let service = self.service;
+        let used = service.shard.image(|image| {
+            let retry_topic = image.topic(scope.retry_topic);
+            retry_topic.map(|topic| image.dead_letter_topics(topic))
+        });
+        let others = used
+            .into_iter()
+            .flatten()
+            .filter(|id| Some(*id) != scope.topic);
+        let name =
+            |id| service.catalog(|catalog| Some(catalog.unaudited().topic(id).ok()?.name.clone()));
+        others.filter_map(name).collect()
+    }
+
     /// A nack completes before its dead letter is published, but a client expects to find it afterward.
     /// Keeps the number of unpublished dead letters of each retry log in `pending`.
     async fn until_outboxes_drain(self, scope: &Scope, pending: &mut BTreeMap<PartitionId, u64>) {
@@ -512,6 +528,7 @@ impl DeadLetters<'_> {
         Ok((
             DeadLetterPage {
                 dead_letter_topic: scope.topic_name.clone(),
+                other_topics: self.other_topics(scope),
                 entries,
                 next,
                 pending: scope.pending(),

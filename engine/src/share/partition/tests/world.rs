@@ -168,6 +168,7 @@ impl World {
                 start_offsets: Vec::new(),
                 secret: (1, 2),
                 redrives: Vec::new(),
+                former_dead_letter_topics: None,
             },
             policy: RetryPolicy {
                 contract,

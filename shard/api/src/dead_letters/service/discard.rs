@@ -61,9 +61,11 @@ impl DeadLetters<'_> {
             }
             page.entries
                 .retain(|entry| entry.state.is_some_and(DeadLetterState::is_open));
-            if !request.dry_run {
-                self.discard_entries(&scope, &page.entries).await?;
-            }
+            discarded.count += if request.dry_run {
+                page.entries.len() as u64
+            } else {
+                self.discard_entries(&scope, &page.entries).await?
+            };
             let failures = page
                 .entries
                 .iter()
@@ -72,17 +74,17 @@ impl DeadLetters<'_> {
                 .map(|failure| failure.at_ms)
                 .chain(discarded.last_failed_ms)
                 .max();
-            discarded.count += page.entries.len() as u64;
             discarded.next = page.next;
         }
         Ok(discarded)
     }
 
+    /// Returns how many were still open.
     async fn discard_entries(
         self,
         scope: &Scope,
         entries: &[DeadLetterEntry],
-    ) -> Result<(), DetailedRejection> {
+    ) -> Result<u64, DetailedRejection> {
         let logs = by_retry_log(scope.retry_topic, entries.iter(), |entry| {
             &entry.dead_letter
         });
@@ -90,12 +92,13 @@ impl DeadLetters<'_> {
             let dead_letters = entries.iter().map(|entry| entry.dead_letter.to_ref());
             (log, DiscardDeadLetters(dead_letters.collect()))
         });
+        let mut count = 0;
         for states in self.service.share_groups().call_each(requests).await {
-            if states?.into_iter().any(DeadLetterState::is_open) {
+            for previous in states? {
                 let detail = "a partition tracks too many separate ranges of redriven and discarded dead letters; use a wider filter";
-                return Err(invalid(detail.into()));
+                count += u64::from(previous.ok_or_else(|| invalid(detail.into()))?.is_open());
             }
         }
-        Ok(())
+        Ok(count)
     }
 }

@@ -164,10 +164,10 @@ impl Lag<'_> {
     ) -> u64 {
         let found = self.service.shard.image(|image| {
             let source = image.topic_named(tenant, topic)?.id;
-            let retry_topic = image.retry_topic(group, source)?.id;
-            let policy = image.retry_policy(retry_topic)?;
-            let is_share = image.subscription(retry_topic)?.kind == SubscriptionKind::Share;
-            let retaining = image.topic_named(tenant, &policy.dead_letter_topic)?.id;
+            let retry_topic = image.retry_topic(group, source)?;
+            let policy = image.retry_policy(retry_topic.id)?;
+            let is_share = image.subscription(retry_topic.id)?.kind == SubscriptionKind::Share;
+            let retaining = image.dead_letter_topics(retry_topic);
             Some((retaining, is_share && policy.pauses_after_last_attempt))
         });
         let Some((retaining, pauses)) = found else {
@@ -178,17 +178,25 @@ impl Lag<'_> {
         if open == 0 {
             return 0;
         }
-        open.min(self.retained_records(retaining).await.unwrap_or(u64::MAX))
+        let mut retained = 0_u64;
+        for topic in retaining {
+            retained =
+                retained.saturating_add(self.retained_records(topic).await.unwrap_or(u64::MAX));
+        }
+        open.min(retained)
     }
 
-    /// The groups of the viewed tenant whose dead letters go to `topic`, with the topics from which those come.
+    /// The groups of the viewed tenant whose dead letters go or went to `topic`, with the topics from which those come.
     fn writers_of_dead_letters(self, topic: &str) -> BTreeMap<String, Vec<TopicId>> {
         let mut groups = BTreeMap::<String, Vec<TopicId>>::new();
         self.service.shard.image(|image| {
+            let is_named = |id| image.topic(id).is_some_and(|found| found.name == topic);
             for retry_topic in image.retry_topics_in(self.service.viewed_tenant()) {
                 if let Some(subscription) = &retry_topic.subscription
-                    && let Some(policy) = image.retry_policy(retry_topic.id)
-                    && policy.dead_letter_topic == topic
+                    && image
+                        .dead_letter_topics(retry_topic)
+                        .into_iter()
+                        .any(is_named)
                 {
                     let sources = groups.entry(subscription.group.clone()).or_default();
                     sources.push(subscription.source);

@@ -13,6 +13,8 @@ use std::time::Duration;
 use corelog_engine::controller::{self, SubscriptionRequest, TopicDefaults};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::{FeatureLevel, Image, OffsetQuery, Topic};
+use corelog_engine::operation::ToLeader;
+use corelog_engine::partition::query::PauseExpiry;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{ClaimShareGroup, FindOffset};
 use corelog_engine::share::SubscriptionKind;
@@ -193,16 +195,25 @@ impl Subscriptions<'_> {
             .service
             .shard
             .image(|image| image.topic(topic).map_or(0, Topic::partition_count));
+        let partitions = (0..count).map(|index| PartitionId {
+            topic,
+            partition: PartitionIndex(index),
+        });
+        // What expired between the lookups and the commit of the subscription would count as lost.
+        let mut floors = Vec::new();
+        let waits = |image: &Image| {
+            (image.topic(topic)).is_some_and(|topic| image.retention_waits(&topic.settings))
+        };
+        if self.service.shard.image(waits) {
+            let pauses = partitions.clone().map(|id| Ok(ToLeader(id, PauseExpiry)));
+            floors = self.service.partitions().call_each(pauses).await;
+        }
         let mut offsets = vec![Offset::ZERO; count as usize];
         // A partition without a record at or after the timestamp starts at its end. The end is read
         // first, so that a record published between the two lookups is not skipped.
         let fallback = matches!(from, OffsetQuery::AtOrAfterMs(_)).then_some(OffsetQuery::Latest);
         for query in fallback.into_iter().chain([from]) {
-            let partitions = (0..count).map(|index| PartitionId {
-                topic,
-                partition: PartitionIndex(index),
-            });
-            let lookups = partitions.map(|partition| {
+            let lookups = partitions.clone().map(|partition| {
                 Ok(FindOffset {
                     partition,
                     query,
@@ -217,6 +228,9 @@ impl Subscriptions<'_> {
             {
                 *offset = found?.offset.unwrap_or(*offset);
             }
+        }
+        for (offset, floor) in offsets.iter_mut().zip(floors) {
+            *offset = floor?.max(*offset);
         }
         Ok(offsets)
     }

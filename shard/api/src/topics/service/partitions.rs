@@ -67,7 +67,7 @@ impl Partitions<'_> {
     }
 
     /// The message for a publish that was refused with [`Rejection::RetentionHeld`]. `None` if the cause is gone, or if it
-    /// is a group that the principal may not describe.
+    /// names a group or a topic that the principal may not describe.
     pub async fn explain_hold<'t>(
         self,
         topic: impl Into<TopicRef<'t>>,
@@ -78,13 +78,21 @@ impl Partitions<'_> {
             .call(ToLeader(partition, DescribeObstacle))
             .await
             .ok()??;
+        let service = self.service;
         let is_visible = match &obstacle {
-            Obstacle::Unfinished(group) | Obstacle::DeadLetter { group, .. } => self
-                .service
-                .permits(Action::Group(GroupAccess::Describe, group)),
+            Obstacle::Unfinished(group) => {
+                service.permits(Action::Group(GroupAccess::Describe, group))
+            }
+            Obstacle::DeadLetter { group, topic } => {
+                service.permits(Action::Group(GroupAccess::Describe, group))
+                    && service.permits(Action::Topic(TopicAccess::Describe, topic))
+            }
             Obstacle::Unreadable => true,
         };
-        is_visible.then(|| explain_refusal(&obstacle))
+        let name = service
+            .shard
+            .image(|image| Some(image.topic(partition.topic)?.name.clone()))?;
+        is_visible.then(|| explain_refusal(&obstacle, &name))
     }
 
     /// Performs an operation on the leader of its partition.
