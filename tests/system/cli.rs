@@ -1060,7 +1060,8 @@ fn lowering_the_retention_of_stored_messages_warns() {
     shell.run("publish t --delay 10h", "later\n");
     assert!(warns("-c retention.ms=1h --dry-run"));
     assert!(!warns("-c retention.ms=-1"));
-    assert!(warns("--delete-config retention.ms"));
+    assert!(!warns("--delete-config retention.ms"));
+    assert!(warns("-c retention.ms=1h --dry-run"));
 
     shell.run("group reset billing --topic t --to earliest", "");
     let lowered = shell.try_run("topic alter t -c retention.ms=1h", "");

@@ -192,7 +192,7 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
     // The broker knows a delay only once a group has read the message, so any stored message may have one.
     if let Some((previous_ms, new_ms)) = previous_retention_ms.zip(new_retention_ms)
         && new_ms < previous_ms
-        && setting(&brokers, topic, RETENTION_WAIT).as_deref() != Some("true")
+        && (ends_wait || setting(&brokers, topic, RETENTION_WAIT).as_deref() != Some("true"))
         && describe().is_ok_and(|topic| has_records(&topic))
     {
         output.note(&format!(
