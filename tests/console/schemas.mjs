@@ -20,7 +20,7 @@ await run(async ({ page, api, open, follow, see, click, fill, card, dialog }) =>
   await see(/Avro, schema \d+/, dialog);
   await see("9007199254740993", dialog);
   await page.keyboard.press("Escape");
-  await click(`Open offset ${cases.length - 1} of partition 0`);
+  await click(`Open offset ${cases.findIndex(({ name }) => name === "unknown schema")} of partition 0`);
   await see("the registry has no schema 999", dialog);
 
   await api("POST", "groups/readers/offsets:commit", { topic: "t", offsets: [{ partition: 0, offset: 1 }] });

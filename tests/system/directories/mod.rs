@@ -179,12 +179,13 @@ impl Site {
 
     /// Asserts that every drive holds replicas, and that no broker has had to replace one with the copy of another.
     fn assert_all_replicas_opened(&self) {
-        let listed = self.zones.get("/v1/cluster/drives");
-        let drives = listed["drives"].as_array().unwrap();
         let has_replicas = |drive: &Value| drive["replicas"].as_u64() > Some(0);
-        assert!(
-            drives.len() == 6 && drives.iter().all(has_replicas),
-            "{listed}"
+        wait::for_state(
+            || self.zones.get("/v1/cluster/drives")["drives"].take(),
+            |listed| {
+                let drives = listed.as_array().unwrap();
+                drives.len() == 6 && drives.iter().all(has_replicas)
+            },
         );
         for broker in &self.zones.cluster.brokers {
             assert_eq!(broker.counter("corelog_log_failures_total").unwrap(), 0);

@@ -236,6 +236,13 @@ fn assert_objects(site: &Site) {
 fn check_objects(site: &Site, _: &Value) {
     assert_objects(site);
     for fixture in [&site.zones, &site.standalone] {
+        let is_opt_in = |setting: &Value| {
+            setting["name"] == "corelog.inline.max.bytes" && setting["value"] == "262144"
+        };
+        wait::for_state(
+            || fixture.get("/v1/topics/objects/settings")["settings"].take(),
+            |settings| settings.as_array().unwrap().iter().any(is_opt_in),
+        );
         publish_raw(fixture, &vec![6; LARGE_BYTES]);
         let read = json!({ "positions": [{ "partition": 0, "offset": 5 }], "max_wait_ms": 10_000 });
         let messages = fixture.post("/v1/topics/objects/messages:read", read)["messages"].take();
