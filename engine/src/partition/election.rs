@@ -213,6 +213,16 @@ impl Replica {
         })
     }
 
+    /// Whether the log was initialized without having promised the current epoch, which it can then never lead. That happens
+    /// if it was assigned the epoch without an election while its creation had failed.
+    pub(super) fn has_missed_promise(&self, env: &Environment) -> bool {
+        let partition = self.store.metadata(env);
+        self.store.log.phase() == LogPhase::Ready
+            && self.store.is_initialized()
+            && self.store.log.promised() < partition.leader_epoch
+            && !partition.has_sole_voter_on(env.settings.broker)
+    }
+
     /// Becomes the leader of a replicated partition, writes the epoch entry and starts probing the
     /// followers. Returns `false` if the replica cannot lead yet.
     fn try_become_leader(&mut self, cx: &mut Context) -> bool {

@@ -301,7 +301,9 @@ impl Replica {
             // The broker's session is still alive, so without a report the controller would keep this replica as the
             // leader.
             None if self.store.has_failed() => Vec::from([ReplicaReport::Stuck { epoch }]),
-            None if has_led => Vec::from([ReplicaReport::Resigned { epoch }]),
+            None if has_led || self.has_missed_promise(cx.env) => {
+                Vec::from([ReplicaReport::Resigned { epoch }])
+            }
             None => Vec::new(),
         };
         reports.extend(self.poll_promise(cx).map(ReplicaReport::Promised));

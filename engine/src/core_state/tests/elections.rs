@@ -2,8 +2,10 @@
 
 use super::cluster::{Cluster, log_of, orders};
 use super::harness::ORDERS;
+use crate::disk::{DiskError, DiskRequest};
 use crate::effect::Event;
 use crate::ids::{IncarnationId, LeaderEpoch, Offset};
+use crate::log::LogPhase;
 use crate::metadata::{LeaderAssigned, MetadataRecord};
 use crate::partition::Role;
 use crate::partition::protocol::{Promised, ReplicaReport};
@@ -227,6 +229,42 @@ fn uninitialized_partition_gets_leader_without_promises() {
     cluster.advance_ms(1_000);
     cluster.assert_logs_match();
     assert_eq!(cluster.log(1).1, std::vec![(1, 0)]);
+}
+
+#[test]
+fn leader_without_promises_resigns_if_its_failed_log_is_initialized_meanwhile() {
+    let mut cluster = Cluster::empty(3, |_| {});
+    cluster.drops_initializations = true;
+    cluster.create_topic(ORDERS, "orders", &[1, 2]);
+    cluster.run();
+    let is_write = |request: &DiskRequest| matches!(request, DiskRequest::Write { .. });
+    cluster.disk(1, orders()).fail_next = Some((is_write, DiskError::Failed("EIO".into())));
+    cluster.elect(orders());
+    cluster.run();
+    assert!(cluster.replica(1, orders()).log().phase() != LogPhase::Ready);
+
+    let epoch = cluster.image.partition(orders()).unwrap().leader_epoch;
+    let broker = crate::ids::BrokerId(1);
+    let incarnation = cluster.image.broker(broker).unwrap().incarnation.unwrap();
+    let log_id = log_of(ORDERS, 1);
+    cluster.commit(MetadataRecord::LeadersAssigned(std::vec![LeaderAssigned {
+        partition: orders(),
+        epoch,
+        broker,
+        log_id,
+        incarnation,
+        without_promises: true,
+        log_start: None,
+    }]));
+    cluster.commit(MetadataRecord::LogInitialized {
+        partition: orders(),
+        log_id,
+        creator: incarnation,
+        proposer: incarnation,
+    });
+    cluster.advance_ms(3_000);
+    let resigned = (1, log_id, ReplicaReport::Resigned { epoch });
+    assert!(cluster.controller_reports.contains(&resigned));
 }
 
 #[test]
