@@ -1060,6 +1060,7 @@ fn lowering_the_retention_of_stored_messages_warns() {
     shell.run("publish t --delay 10h", "later\n");
     assert!(warns("-c retention.ms=1h --dry-run"));
     assert!(!warns("-c retention.ms=-1"));
+    assert!(!warns("--delete-config retention.ms --dry-run"));
     assert!(!warns("--delete-config retention.ms"));
     assert!(warns("-c retention.ms=1h --dry-run"));
 

@@ -396,6 +396,10 @@ pub struct DeletionPreview {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required))]
     pub ends_wait: bool,
+    /// Whether the change lowers a limit, and `retention.ms` would wait for the topic's groups.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub waits: bool,
     /// The same in words, for a person who must confirm the change. Null if it deletes nothing.
     #[cfg_attr(feature = "openapi", schema(required))]
     pub warning: Option<String>,

@@ -23,7 +23,6 @@ use crate::table::{Table, cell, optional_cell};
 use crate::units::{counted, format_duration_ms, parse_setting};
 
 const RETENTION: &str = "retention.ms";
-const RETENTION_WAIT: &str = "corelog.retention.wait";
 
 /// Arguments of `alter`.
 #[derive(Args, Debug)]
@@ -149,14 +148,16 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
         validate_only: dry_run,
     };
 
-    let mut ends_wait = false;
+    let (mut waits, mut ends_wait) = (false, false);
     if !request.settings.is_empty() {
         let change = PreviewDeletionRequest {
             settings: request.settings.clone(),
             offsets: Vec::new(),
         };
         let preview = brokers.call(&operations::preview_deletion(topic, &change));
-        ends_wait = preview.as_ref().is_ok_and(|preview| preview.ends_wait);
+        if let Ok(preview) = &preview {
+            (waits, ends_wait) = (preview.waits, preview.ends_wait);
+        }
         let loss = || Ok::<_, Failure>(preview?.warning);
         if !dry_run {
             arguments.confirmation.ask(loss)?;
@@ -192,7 +193,7 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
     // The broker knows a delay only once a group has read the message, so any stored message may have one.
     if let Some((previous_ms, new_ms)) = previous_retention_ms.zip(new_retention_ms)
         && new_ms < previous_ms
-        && (ends_wait || setting(&brokers, topic, RETENTION_WAIT).as_deref() != Some("true"))
+        && !waits
         && describe().is_ok_and(|topic| has_records(&topic))
     {
         output.note(&format!(
@@ -205,7 +206,7 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
     if ends_wait {
         let command = ShellCommand::new("topic alter")
             .operand(topic)
-            .option("config", format!("{RETENTION_WAIT}=true"));
+            .option("config", "corelog.retention.wait=true");
         output.note(&format!(
             "with this change, the retention of {topic} no longer waits for the messages that groups have not finished; to keep waiting, run `{command}`"
         ));
@@ -278,15 +279,14 @@ fn slot_of(description: &TopicDescription<'_>, key: &str) -> Option<u32> {
     table.slot_of(key.as_bytes())
 }
 
-/// The value in effect, unless the principal may not read it.
-fn setting(brokers: &AdminClient, topic: &str, name: &str) -> Option<String> {
-    let described = brokers.call(&operations::describe_topic_settings(topic));
-    let mut settings = described.ok()?.settings.into_iter();
-    Some(settings.find(|setting| setting.name == name)?.value)
-}
-
+/// The retention in effect, unless the principal may not read it.
 fn retention_ms(brokers: &AdminClient, topic: &str) -> Option<u64> {
-    parse_retention(&setting(brokers, topic, RETENTION)?)
+    let settings = brokers
+        .call(&operations::describe_topic_settings(topic))
+        .ok()?
+        .settings;
+    let setting = settings.iter().find(|setting| setting.name == RETENTION)?;
+    parse_retention(&setting.value)
 }
 
 /// A negative retention is unlimited.

@@ -1,8 +1,10 @@
 //! Retention begins to wait for the groups and the dead letters of 0.1.0 when the upgrade is finalized.
 
 use std::fs::File;
+use std::process::Command;
 use std::thread;
 
+use corelog_harness::broker::binary;
 use corelog_harness::scratch::{Scratch, repository};
 use corelog_harness::wait;
 use serde_json::{Value, json};
@@ -22,6 +24,13 @@ fn finalization_lists_the_groups_that_then_hold_their_data() {
     }
 
     let bootstrap = site.zones.cluster.addresses().join(",");
+    let shorten = "topic alter leases -c retention.ms=1h --dry-run --bootstrap".split(' ');
+    let shortened = Command::new(binary().unwrap())
+        .args(shorten)
+        .arg(&bootstrap)
+        .output();
+    let notes = String::from_utf8(shortened.unwrap().stderr).unwrap();
+    assert!(notes.contains("deleted before their delivery"), "{notes}");
     let arguments = [
         "cluster",
         "finalize-upgrade",

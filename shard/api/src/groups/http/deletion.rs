@@ -171,13 +171,10 @@ pub(crate) async fn preview_deletion(
     });
     let partitions = Vec::from_iter(partitions.filter(|id| extent.affects(*id)));
     let prefixes = measure(context, &extent, &partitions, &mut preview).await;
-    preview.ends_wait = matches!(
-        extent,
-        Extent::Beyond {
-            wait: Wait::Ends,
-            ..
-        }
-    );
+    if let Extent::Beyond { wait, .. } = &extent {
+        preview.ends_wait = matches!(wait, Wait::Ends);
+        preview.waits = matches!(wait, Wait::Continues);
+    }
     if !prefixes.is_empty() && !extent.spares_unfinished() {
         let owner = service.viewing(Some(&tenant))?;
         add_groups(&owner, &name, &prefixes, &mut preview).await;
