@@ -2,6 +2,7 @@
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::cell::LazyCell;
 use core::ops::Bound;
 
 use super::expiry::ExpiryClock;
@@ -26,6 +27,7 @@ pub(super) fn find_lowest<'a>(
 ) -> Vec<GroupPosition> {
     let mut lowest = BTreeMap::<(PartitionId, bool), (Offset, &Group)>::new();
     for group in groups {
+        let read_topics = LazyCell::new(|| group.read_topics(image));
         for topic in group.committed_topics() {
             let later = &partitions[partitions.partition_point(|id| id.topic < topic)..];
             let requested = &later[..later.partition_point(|id| id.topic == topic)];
@@ -36,7 +38,18 @@ pub(super) fn find_lowest<'a>(
             if requested.is_empty() || !may_hold() {
                 continue;
             }
-            let Some(idle_ms) = group.idle_ms(topic, image, clock, now) else {
+            let is_read = match group.phase {
+                Phase::Empty => false,
+                Phase::Stable if group.has_consumer_protocol() => read_topics.contains(&topic),
+                // The subscriptions are changing, or are opaque.
+                _ => true,
+            };
+            let idle_ms = if is_read {
+                Some(0)
+            } else {
+                group.idle_ms(topic, clock, now)
+            };
+            let Some(idle_ms) = idle_ms else {
                 continue;
             };
             for &id in requested {
@@ -80,20 +93,8 @@ impl Group {
         })
     }
 
-    /// For how long the group has neither had a member that reads `topic` nor committed to it. `None` if it has no such member,
-    /// and a mirror has written all those offsets.
-    fn idle_ms(&self, topic: TopicId, image: &Image, clock: &ExpiryClock, now: Now) -> Option<u64> {
-        let is_read = match self.phase {
-            Phase::Empty => false,
-            Phase::Stable if self.has_consumer_protocol() => {
-                self.read_topics(image).contains(&topic)
-            }
-            // The subscriptions are changing, or are opaque.
-            _ => true,
-        };
-        if is_read {
-            return Some(0);
-        }
+    /// The time since the group last committed to `topic` or became empty. `None` if a mirror has written all those offsets.
+    fn idle_ms(&self, topic: TopicId, clock: &ExpiryClock, now: Now) -> Option<u64> {
         let offsets = self.offsets.range(topic_range(topic));
         let own = offsets.filter(|(_, stored)| !stored.is_copied);
         let committed_ms = own.map(|(_, stored)| stored.commit_time_ms).max()?;

@@ -1,7 +1,7 @@
 //! Retention by time.
 
 use super::harness::{Broker, ORDERS, partition};
-use crate::ids::Offset;
+use crate::ids::{Offset, PartitionId};
 use crate::partition::query::Query;
 use crate::rejection::Rejection;
 use crate::request::Request;
@@ -25,13 +25,19 @@ fn records_of_a_slow_partition_expire_soon_after_a_day() {
     }
 }
 
-#[test]
-fn nothing_expires_while_a_position_cannot_be_read() {
+/// A partition that waits for groups, with one record that expires after a second.
+fn expiring_record() -> (Broker, PartitionId) {
     let mut broker = Broker::new();
     let log = partition(ORDERS, 0);
     let configs = [("retention.ms", "1000"), ("corelog.retention.wait", "true")];
     broker.configure(ORDERS, &configs);
     broker.publish(log, 0).unwrap();
+    (broker, log)
+}
+
+#[test]
+fn nothing_expires_while_a_position_cannot_be_read() {
+    let (mut broker, log) = expiring_record();
     broker.drops_initializations = true;
     broker.send(super::groups::commit(""));
     broker.run();
@@ -48,11 +54,7 @@ fn nothing_expires_while_a_position_cannot_be_read() {
 
 #[test]
 fn nothing_expires_while_a_subscription_is_being_created() {
-    let mut broker = Broker::new();
-    let log = partition(ORDERS, 0);
-    let configs = [("retention.ms", "1000"), ("corelog.retention.wait", "true")];
-    broker.configure(ORDERS, &configs);
-    broker.publish(log, 0).unwrap();
+    let (mut broker, log) = expiring_record();
     broker.send(Request::Query(log, Query::PauseExpiry));
     for start in [0, 1] {
         (0..9).for_each(|_| broker.advance_ms(1_000));
