@@ -10,6 +10,7 @@
 //!    least half of its JSON, so that empty headers and escapes are not free.
 //! 4. A reader with a filter starts no batch after [`SCAN_BYTES_MAX`], however few records match.
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::Arc;
 
@@ -241,7 +242,8 @@ pub struct MessageReader {
     bytes_max: usize,
     /// After each message, the approximate size of all messages so far in JSON.
     json_ends: Vec<usize>,
-    selection: Option<Vec<LeasedRange>>,
+    /// The selected ranges that the reader has not passed.
+    selection: Option<VecDeque<LeasedRange>>,
     visibility: Visibility,
     filter: Option<Arc<Filter>>,
     has_envelopes: bool,
@@ -286,7 +288,7 @@ impl MessageReader {
 
     /// Skips the records outside these ascending ranges from now on.
     pub fn select(&mut self, ranges: Vec<LeasedRange>) {
-        self.selection = Some(ranges);
+        self.selection = Some(ranges.into());
     }
 
     /// Sets the aborted transactions of the partition that is read next.
@@ -410,11 +412,19 @@ impl MessageReader {
             let Some(offset) = Offset::from_wire(record.offset(header)) else {
                 continue;
             };
-            let selection = self.selection.as_ref();
-            if offset < batch.start_offset
-                || selection.is_some_and(|ranges| LeasedRange::find(ranges, offset).is_none())
-            {
+            if offset < batch.start_offset {
                 continue;
+            }
+            if let Some(ranges) = &mut self.selection {
+                while ranges
+                    .pop_front_if(|range| ends_before(range, offset))
+                    .is_some()
+                {}
+                match ranges.front() {
+                    Some(range) if range.first <= offset => {}
+                    Some(_) => continue,
+                    None => break,
+                }
             }
             if self.has_all_messages() || self.is_past_end(offset) {
                 return Ok(offset);
@@ -510,6 +520,11 @@ impl PendingBatch {
     fn read_error(&self, error: BatchError) -> BatchReadError {
         read_error_at(self.start_offset, self.end_offset, error)
     }
+}
+
+/// Whether all of `range` precedes `offset`.
+fn ends_before(range: &LeasedRange, offset: Offset) -> bool {
+    range.first.get().saturating_add(range.count.into()) <= offset.get()
 }
 
 fn read_error_at(base: Offset, next: Offset, error: BatchError) -> BatchReadError {

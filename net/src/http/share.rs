@@ -8,7 +8,7 @@ use corelog_batch::headers;
 use corelog_engine::limits::{DELAY_MS_MAX, LEASE_MS};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::share::{
-    Contract, ERROR_BYTES_MAX, ErrorClass, Failure, LeasedRange, Outcome, Settled,
+    Contract, ERROR_BYTES_MAX, ErrorClass, Failure, LeasedRange, Outcome, RECEIPT_BYTES, Settled,
 };
 
 use super::problem::{Problem, all_rejected, item_problem};
@@ -47,8 +47,8 @@ impl Message {
 /// A validated acknowledgment, negative acknowledgment or extension.
 #[derive(Debug)]
 pub struct SettleRequest {
-    /// The unverified receipts. A malformed one is empty, so that it fails without affecting the others.
-    pub receipts: Vec<Vec<u8>>,
+    /// The unverified receipts. A malformed one is `None`, so that it fails without affecting the others.
+    pub receipts: Vec<Option<[u8; RECEIPT_BYTES]>>,
     /// The outcome of all deliveries.
     pub outcome: Outcome,
 }
@@ -58,9 +58,11 @@ impl SettleRequest {
         if receipts.is_empty() {
             return Err(Problem::invalid("receipts must not be empty"));
         }
-        let receipts = receipts
-            .iter()
-            .map(|receipt| URL_SAFE_NO_PAD.decode(receipt).unwrap_or_default());
+        let receipts = receipts.iter().map(|receipt| {
+            let mut bytes = [0; RECEIPT_BYTES];
+            let length = URL_SAFE_NO_PAD.decode_slice(receipt, &mut bytes);
+            (length == Ok(RECEIPT_BYTES)).then_some(bytes)
+        });
         Ok(Self {
             receipts: receipts.collect(),
             outcome,

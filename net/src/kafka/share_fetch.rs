@@ -112,7 +112,7 @@ pub fn acknowledged_ranges(
     batches: &[AcknowledgementBatch],
     renewal_ms: Option<u32>,
 ) -> Result<Vec<(Range<u64>, Outcome)>, DetailedRejection> {
-    let mut ranges = Vec::new();
+    let mut ranges = Vec::with_capacity(batches.len());
     let mut next = 0;
     for batch in batches {
         let invalid = |reason| {
@@ -245,15 +245,16 @@ impl Acknowledged {
         }
     }
 
-    /// Like [`Self::add`], and also reports the result for the next batch with a receipt.
-    pub fn add_batch(&mut self, key: PartitionKey, error: Option<Rejection>) {
-        self.add(key, error);
-        let code = match error {
+    /// Like [`Self::add`], and also reports the result of each batch with a receipt.
+    pub fn add_batches(&mut self, key: PartitionKey, errors: &[Option<Rejection>]) {
+        self.add(key, errors.iter().copied().flatten().next());
+        let codes = errors.iter().map(|error| match error {
             // Kafka's code would not show that the lease is still valid.
             Some(Rejection::LeaseLimitReached) => ErrorCode::POLICY_VIOLATION,
             _ => error.map_or(ErrorCode::NONE, acknowledge_error_code),
-        };
-        self.0.entry(key).or_default().batch_error_codes.push(code);
+        });
+        let data = self.0.entry(key).or_default();
+        data.batch_error_codes.extend(codes);
     }
 
     /// The ShareAcknowledge response.

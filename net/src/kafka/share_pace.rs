@@ -1,73 +1,88 @@
 //! Adapts the fetches of a share session to its consumer: how many records it gets, and how long it waits.
 
+use std::collections::BTreeMap;
+use std::mem::replace;
+use std::sync::{Mutex, PoisonError};
+
+use corelog_engine::share::SessionId;
 use corelog_engine::time::Monotonic;
 
-/// The processing time per record that is assumed until one is measured, in milliseconds.
-const ASSUMED_RECORD_MS: u32 = 1_000;
+/// One round raises a limit by at most this factor.
+const GROWTH_FACTOR_MAX: u32 = 4;
 
-/// One measurement raises the limit by at most this factor.
-const GROWTH_FACTOR_MAX: u64 = 8;
+/// Maximum number of members in [`SavedPaces`].
+const SAVED_MAX: usize = 16_384;
 
 /// The early responses that a session may get beyond one for each of its partitions.
 const EXTRA_EARLY_RESPONSES: usize = 2;
 
-/// Limits a fetch to the records that the consumer is likely to acknowledge within their lease.
+/// The consumer's progress with the records of one fetch. A renewal counts as an acknowledgment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Round {
+    pub started_at: Monotonic,
+    pub lease_ms: u32,
+    pub count: u32,
+    pub acknowledged: u32,
+}
+
+/// What a broker knows about the speed of a consumer.
 ///
-/// A consumer that works in parallel takes as long for few records as for many. The limit therefore falls only when a lease
-/// has come close to its end.
-#[derive(Debug, Default)]
-pub struct FetchSize {
-    limit: Option<u32>,
-    sample: Option<Sample>,
+/// A consumer that works in parallel takes as long for few records as for many, so only an expired lease lowers its limit.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Pace {
+    /// The most records of a fetch. `None` until a lease has expired.
+    pub(super) limit: Option<u32>,
+    /// The records of the last round that finished in time, if it took over half of its lease.
+    slow_count: u32,
+    /// A round that the previous session left unfinished, and the end of its lease.
+    pub(super) abandoned: Option<(Round, Monotonic)>,
 }
 
-/// Measures how long the consumer takes to acknowledge as many records as it held at one time.
-#[derive(Debug)]
-struct Sample {
-    started_at: Monotonic,
-    lease_ms: u32,
-    count: u32,
-    remaining: u32,
-}
-
-impl FetchSize {
-    /// The most records of the next fetch.
-    pub fn limit(&self, lease_ms: u32) -> u32 {
-        self.limit.unwrap_or(lease_ms / ASSUMED_RECORD_MS).max(1)
-    }
-
-    /// Records a delivery, after which the consumer holds `count` records.
-    pub fn on_delivered(&mut self, count: u32, lease_ms: u32, now: Monotonic) {
-        self.sample.get_or_insert(Sample {
-            started_at: now,
-            lease_ms,
-            count,
-            remaining: count,
-        });
-    }
-
-    /// Records acknowledgments of any type, including renewals and late ones.
-    pub fn on_acknowledged(&mut self, count: u32, now: Monotonic) {
-        if let Some(sample) = &mut self.sample {
-            sample.remaining = sample.remaining.saturating_sub(count);
-        }
-        let Some(sample) = self.sample.take_if(|sample| sample.remaining == 0) else {
-            return;
-        };
-        let elapsed_ms = now.ms_since(sample.started_at).max(1);
-        let lease_ms = u64::from(sample.lease_ms);
-        let count = u64::from(sample.count);
-        let limit = u64::from(self.limit(sample.lease_ms));
+impl Pace {
+    /// Adjusts the limit to a round that has finished or expired.
+    pub(super) fn observe(&mut self, round: Round, now: Monotonic) {
+        let elapsed_ms = now.ms_since(round.started_at).max(1);
+        let lease_ms = u64::from(round.lease_ms);
+        let count = round.acknowledged;
         // A quarter of the lease leaves room for the consumer's sessions on other brokers.
-        let safe = count * (lease_ms / 4) / elapsed_ms;
-        let next = if elapsed_ms < lease_ms / 2 {
-            limit.max(safe.clamp(count + count.div_ceil(8), count * GROWTH_FACTOR_MAX))
-        } else if elapsed_ms < lease_ms * 3 / 4 {
-            limit
+        let safe = u64::from(count) * (lease_ms / 4) / elapsed_ms;
+        let safe = safe.min(u64::from(count * GROWTH_FACTOR_MAX)) as u32;
+        if elapsed_ms >= lease_ms {
+            self.limit = Some(safe.max(1));
+            return;
+        }
+        let proven = if elapsed_ms < lease_ms / 2 {
+            self.slow_count = 0;
+            safe.max(count + count.div_ceil(8))
         } else {
-            limit.min(safe)
+            // If fewer records are no faster than those before the expiry, the consumer works in parallel.
+            replace(&mut self.slow_count, count)
         };
-        self.limit = Some(next.try_into().unwrap_or(u32::MAX));
+        self.limit = self.limit.map(|limit| limit.max(proven));
+    }
+}
+
+/// The paces of members between their sessions. All cores share it, because a client may close an idle connection while it
+/// works through a fetch, and its next one can reach any core.
+#[derive(Debug, Default)]
+pub struct SavedPaces(Mutex<BTreeMap<SessionId, Pace>>);
+
+impl SavedPaces {
+    /// Keeps the pace of a session that has ended, if it can limit the next one. A full table forgets an arbitrary member.
+    pub fn save(&self, member: SessionId, pace: Pace) {
+        if pace.limit.is_some() || pace.abandoned.is_some() {
+            let mut paces = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            if paces.len() == SAVED_MAX {
+                paces.pop_first();
+            }
+            paces.insert(member, pace);
+        }
+    }
+
+    /// Removes the pace of a member that opens a session.
+    pub fn take(&self, member: SessionId) -> Pace {
+        let mut paces = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        paces.remove(&member).unwrap_or_default()
     }
 }
 

@@ -9,8 +9,8 @@ use corelog_engine::metadata::OffsetQuery;
 use corelog_engine::rejection::{GroupKind, Rejection};
 use corelog_engine::share::{
     Cancel, Contract, DescribeShare, INSPECTED_MAX, Inspect, InspectedMessage, LeaseRequest,
-    Leased, LeasedRange, ListPaused, Outcome, PausedKey, Receipt, Skip, SkipPaused, SourcePosition,
-    Stage, SubscriptionKind,
+    Leased, ListPaused, Outcome, PausedKey, Receipt, Skip, SkipPaused, SourcePosition, Stage,
+    SubscriptionKind,
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::fetch::{FetchFrom, FetchRequest, FetchedPartition, fetch_response};
@@ -195,15 +195,17 @@ async fn decode(
     let decoded = decoder
         .read(source.name, partition, end, leased.batches.clone())
         .await;
-    for message in &mut decoder.reader().messages_mut()[first..] {
-        let offset = message.offset;
-        let lease = leased.lease;
-        if let Some(range) = LeasedRange::find(&leased.ranges, offset) {
-            message.set_delivery(
-                source.contract,
-                range,
-                &sign(Receipt { log, offset, lease }),
-            );
+    let lease = leased.lease;
+    // The reader has returned only leased messages, in the order of their offsets.
+    let mut messages = decoder.reader().messages_mut()[first..]
+        .iter_mut()
+        .peekable();
+    for range in &leased.ranges {
+        let end = range.first.get().saturating_add(range.count.into());
+        while let Some(message) = messages.next_if(|message| message.offset.get() < end) {
+            let offset = message.offset;
+            let receipt = sign(Receipt { log, offset, lease });
+            message.set_delivery(source.contract, range, &receipt);
         }
     }
     decoded

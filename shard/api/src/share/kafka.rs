@@ -163,7 +163,7 @@ impl Fetch<'_> {
             lease, wait_until, ..
         } = &mut self.parameters;
         let capacity = if has_memory && !call.shard.is_leaving() {
-            session.state.capacity(lease_ms, now())
+            session.state.capacity(now())
         } else {
             0
         };

@@ -192,31 +192,29 @@ impl ShareGroups<'_> {
     pub async fn settle_receipts(
         self,
         group: &str,
-        receipts: &[Vec<u8>],
+        receipts: &[Option<[u8; RECEIPT_BYTES]>],
         outcome: &Outcome,
     ) -> Vec<Result<Settled, Rejection>> {
-        let is_unknown = |bytes: &Vec<u8>| {
-            bytes.first_chunk().is_some_and(|id| {
-                self.service
-                    .shard
-                    .image(|image| image.topic(TopicId(*id)).is_none())
-            })
+        let has_unknown_topic = || {
+            let ids = receipts.iter().flatten().flat_map(|all| all.first_chunk());
+            let mut previous = None;
+            let mut topics = ids.filter(|id| previous.replace(*id) != Some(*id));
+            let shard = &self.service.shard;
+            shard.image(|image| topics.any(|id| image.topic(TopicId(*id)).is_none()))
         };
-        if self.service.retries() && receipts.iter().any(is_unknown) {
+        if self.service.retries() && has_unknown_topic() {
             sleep(METADATA_DELAY).await;
         }
         let mut results = vec![Err(Rejection::InvalidReceipt); receipts.len()];
-        let mut pending = Vec::new();
+        let mut pending = Vec::with_capacity(receipts.len());
+        let mut verify = self.receipt_verifier(group);
         for (index, bytes) in receipts.iter().enumerate() {
             consume_budget().await;
-            pending.extend(
-                self.verify_receipt(group, bytes)
-                    .map(|receipt| ListedReceipt { index, receipt }),
-            );
+            let receipt = verify(bytes.as_slice().as_flattened());
+            pending.extend(receipt.map(|receipt| ListedReceipt { index, receipt }));
         }
-        pending.sort_unstable_by_key(|listed| {
-            (listed.receipt.log, listed.receipt.offset, listed.index)
-        });
+        // The receipts of a fetch are already ascending in each log, which this sort exploits.
+        pending.sort_by_key(|listed| (listed.receipt.log, listed.receipt.offset));
         // Consecutive receipts are settled as a range. A range fails as a whole, and is then split.
         for is_split in [false, true] {
             let ranges = Vec::from_iter(pending.chunk_by(|a, b| {
@@ -268,23 +266,29 @@ impl ShareGroups<'_> {
         Some(move |receipt: Receipt| receipt.sign(secret))
     }
 
-    /// Decodes a receipt that was issued to `group` in the principal's tenant.
-    pub fn verify_receipt(self, group: &str, bytes: &[u8]) -> Result<Receipt, Rejection> {
-        let secret = |id| {
-            self.service.shard.image(|image| {
+    /// Returns the function that decodes the receipts which were issued to `group` in the principal's tenant.
+    pub fn receipt_verifier(self, group: &str) -> impl FnMut(&[u8]) -> Result<Receipt, Rejection> {
+        let shard = &self.service.shard;
+        let find_secret = move |id| {
+            shard.image(|image| {
                 let subscription = image.subscription(id)?;
                 let is_own = subscription.group == group
                     && image.topic(id)?.tenant == self.service.principal().tenant;
                 is_own.then_some(subscription.secret)
             })
         };
-        Receipt::verify(bytes, secret).ok_or_else(|| {
-            self.service
-                .shard
-                .counters
-                .record_rejection(AdmissionRejection::InvalidReceipt);
-            Rejection::InvalidReceipt
-        })
+        let mut previous = None;
+        move |bytes| {
+            let secret = |id| match previous {
+                Some((topic, secret)) if topic == id => secret,
+                _ => previous.insert((id, find_secret(id))).1,
+            };
+            Receipt::verify(bytes, secret).ok_or_else(|| {
+                let counters = &shard.counters;
+                counters.record_rejection(AdmissionRejection::InvalidReceipt);
+                Rejection::InvalidReceipt
+            })
+        }
     }
 
     /// The status of each available retry log of a topic. Uses the broker's authority, because a

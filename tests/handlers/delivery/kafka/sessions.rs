@@ -448,26 +448,85 @@ fn long_poll_ends_while_another_broker_has_messages_for_the_member() {
     assert_eq!(member.acquire(1), [(0, 1)]);
 }
 
+/// Fetches up to 100 records with `acknowledgments`, and works on them for `seconds`. Returns their acknowledgments, one for
+/// each record.
+fn process(
+    fixture: &Fixture,
+    member: &mut Member,
+    mut acknowledgments: Vec<AcknowledgementBatch>,
+    seconds: u64,
+) -> Vec<AcknowledgementBatch> {
+    let records = wait::for_value("records are acquired", || {
+        let response = member.fetch(100, &std::mem::take(&mut acknowledgments));
+        Some(acquired(&partition(response))).filter(|all| !all.is_empty())
+    });
+    let duration = std::time::Duration::from_secs(seconds);
+    fixture.cluster.clock.advance(duration);
+    let accept = |(offset, _)| range(offset, offset, &[ACCEPT]);
+    records.into_iter().map(accept).collect()
+}
+
+/// A member of a group with a backlog and a lease of 40 seconds.
+fn member_with_backlog(fixture: &Fixture) -> Member {
+    let [mut member, _] = members(fixture, "jobs", "none");
+    member.publish(900);
+    set_lease(fixture, "jobs", 40_000);
+    member
+}
+
 #[test]
-fn fetches_shrink_after_a_slow_batch_and_grow_after_a_fast_one() {
+fn fetches_shrink_only_after_an_expiry_and_grow_again() {
+    let fixture = Fixture::standalone();
+    let mut member = member_with_backlog(&fixture);
+    let mut acknowledgments = Vec::new();
+    let sizes = [30, 30, 50, 0, 0, 0].map(|seconds| {
+        let previous = std::mem::take(&mut acknowledgments);
+        acknowledgments = process(&fixture, &mut member, previous, seconds);
+        acknowledgments.len()
+    });
+    assert!(
+        sizes[..3] == [100; 3] && sizes[3] <= 20 && sizes[4..].is_sorted() && sizes[5] > 80,
+        "{sizes:?}"
+    );
+}
+
+/// Clients close a connection that is idle while the application works through a fetch.
+#[test]
+fn member_that_reconnects_after_an_expiry_gets_a_small_fetch() {
+    let fixture = Fixture::standalone();
+    let mut member = member_with_backlog(&fixture);
+    assert_eq!(process(&fixture, &mut member, Vec::new(), 0).len(), 100);
+    drop(member);
+    // The records of an unordered topic are released once the broker has seen the disconnect.
+    wait::until("the records are released", || {
+        let messages = fixture.poll("jobs", "jobs", 100);
+        messages.iter().any(|message| message["attempt"] == 2)
+    });
+    let duration = std::time::Duration::from_secs(50);
+    fixture.cluster.clock.advance(duration);
+    let mut member = Member::new(fixture.broker().kafka().unwrap(), "jobs");
+    member.publish(100);
+    assert_eq!(process(&fixture, &mut member, Vec::new(), 0).len(), 1);
+}
+
+#[test]
+fn partition_is_acknowledged_in_one_entry_of_a_request() {
     let fixture = Fixture::standalone();
     let [mut member, _] = members(&fixture, "jobs", "none");
-    member.publish(500);
-    set_lease(&fixture, "jobs", 40_000);
-    let mut process = |seconds| {
-        let records = wait::for_value("records are acquired", || {
-            Some(acquired(&partition(member.fetch(500, &[])))).filter(|all| !all.is_empty())
-        });
-        let duration = std::time::Duration::from_secs(seconds);
-        fixture.cluster.clock.advance(duration);
-        let all = range(records[0].0, records[records.len() - 1].0, &[ACCEPT]);
-        assert_eq!(member.acknowledge(&[all]), ErrorCode::NONE);
-        records.len()
-    };
-    let sizes = [30, 0, 0].map(&mut process);
-    assert!(
-        sizes[0] == 40 && sizes[1] <= 13 && sizes[2] > sizes[1],
-        "{sizes:?}"
+    member.acquire(2);
+    let entries = [0, 1].map(|offset| member.topics(&[range(offset, offset, &[ACCEPT])]));
+    let response = member.call(&ShareFetchRequest {
+        topics: entries.concat(),
+        ..member.fetch_request(0, &[])
+    });
+    member.epoch += 1;
+    assert_eq!(
+        partition(response).acknowledge_error_code,
+        ErrorCode::INVALID_REQUEST
+    );
+    assert_eq!(
+        member.acknowledge(&[range(1, 1, &[ACCEPT])]),
+        ErrorCode::NONE
     );
 }
 

@@ -3,22 +3,23 @@
 //! Acknowledgments are accepted even if this broker no longer leads the source partition, because leases
 //! survive a leader change.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use corelog_engine::ids::{Offset, PartitionId};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::share::{Outcome, Settle, Settled, Settlement};
+use corelog_engine::share::{Outcome, Receipt, Settle, Settled, Settlement};
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::kafka::error_code;
 use corelog_net::kafka::share_fetch::{
-    Acknowledged, PartitionKey, acknowledged_ranges, receipt_settlement, requested_partitions,
+    Acknowledged, acknowledged_ranges, receipt_settlement, requested_partitions,
 };
-use corelog_net::kafka::share_session::{ShareSession, Unacknowledged};
+use corelog_net::kafka::share_session::{Delivery, ShareSession};
 use corelog_runtime::spawn_local;
-use corelog_runtime::tenants::{collect_yielding, consume_budget};
+use corelog_runtime::tenants::consume_budget;
 use corelog_wire::{
-    SHARE_SESSION_OPEN, ShareAcknowledgeRequest, ShareAcknowledgeResponse, ShareRequestTopic,
+    AcknowledgementBatch, SHARE_SESSION_OPEN, ShareAcknowledgeRequest, ShareAcknowledgeResponse,
+    ShareRequestTopic,
 };
 
 use super::sessions::{ShareSessions, session_error};
@@ -97,14 +98,9 @@ async fn respond(
 #[derive(Default)]
 pub(crate) struct SettlementPlan {
     results: Acknowledged,
-    deliveries: Vec<PlannedSettlement>,
-}
-
-/// A delivery that a request acknowledges.
-struct PlannedSettlement {
-    key: PartitionKey,
-    delivery: Unacknowledged,
-    outcome: Outcome,
+    operations: Vec<(PartitionId, Settle)>,
+    /// One for each settlement, in the same order.
+    deliveries: Vec<Delivery>,
 }
 
 impl SettlementPlan {
@@ -120,33 +116,32 @@ impl SettlementPlan {
         let mut plan = Self::default();
         // A range fails as a whole, and a failure in a run may have returned some of its records.
         let is_split = call.service.group_settings().run_max(group) > 1;
+        let mut listed = BTreeSet::new();
         for (key @ (topic, index), batches) in requested_partitions(topics) {
             consume_budget().await;
             let mut take = || -> Result<(), DetailedRejection> {
                 call.service
                     .partitions()
                     .find_for(TopicAccess::Read, topic, index)?;
-                let mut result = Ok(());
-                for (offsets, outcome) in acknowledged_ranges(batches, renewal_ms)? {
-                    let mut missing = offsets.end - offsets.start;
-                    for delivery in session.take(key, offsets) {
-                        missing -= u64::from(delivery.count());
-                        let planned = |delivery| PlannedSettlement {
-                            key,
-                            delivery,
-                            outcome: outcome.clone(),
-                        };
-                        if is_split {
-                            plan.deliveries.extend(delivery.split().map(planned));
-                        } else {
-                            plan.deliveries.push(planned(delivery));
-                        }
-                    }
-                    if missing > 0 {
-                        result = Err(Rejection::StaleReceipt);
-                    }
+                // Each entry visits all leases of its partition.
+                if !listed.insert(key) {
+                    return Err(DetailedRejection::new(
+                        Rejection::InvalidRequest,
+                        "the request acknowledges this partition twice; send its batches in one entry",
+                    ));
                 }
-                result.map_err(|rejection| DetailedRejection::new(rejection, "a record was already acknowledged, or was not acquired in this share session"))
+                let ranges = acknowledged_ranges(batches, renewal_ms)?;
+                let taken = session.take(key, &ranges, call.shard.now().monotonic);
+                let requested: u64 = ranges.iter().map(|(all, _)| all.end - all.start).sum();
+                let found: u32 = taken.iter().map(|(delivery, _)| delivery.count()).sum();
+                plan.add(taken, is_split);
+                if u64::from(found) < requested {
+                    return Err(DetailedRejection::new(
+                        Rejection::StaleReceipt,
+                        "a record was already acknowledged, or was not acquired in this share session",
+                    ));
+                }
+                Ok(())
             };
             let error = if batches.is_empty() {
                 None
@@ -159,32 +154,43 @@ impl SettlementPlan {
         plan
     }
 
+    /// Adds the deliveries of one partition. With `is_split`, each message has its own settlement.
+    fn add(&mut self, taken: Vec<(Delivery, &Outcome)>, is_split: bool) {
+        let count = taken.len();
+        self.deliveries.reserve(count);
+        let mut push = |delivery: Delivery, outcome: &Outcome| {
+            let settlement = delivery.settlement(outcome.clone());
+            match self.operations.last_mut() {
+                Some((log, settle)) if *log == delivery.log() => settle.0.push(settlement),
+                _ => {
+                    let mut settlements = Vec::with_capacity(count);
+                    settlements.push(settlement);
+                    self.operations.push((delivery.log(), Settle(settlements)));
+                }
+            }
+            self.deliveries.push(delivery);
+        };
+        for (delivery, outcome) in taken {
+            if is_split {
+                delivery.split().for_each(|one| push(one, outcome));
+            } else {
+                push(delivery, outcome);
+            }
+        }
+    }
+
     /// Settles the deliveries, and returns those that remain unacknowledged to the session.
     pub async fn settle(mut self, call: &Call, session: &mut ShareSession) -> Acknowledged {
-        let operations = self
-            .deliveries
-            .chunk_by(|a, b| a.delivery.log == b.delivery.log)
-            .map(|run| {
-                let settlements = run
-                    .iter()
-                    .map(|planned| planned.delivery.settlement(planned.outcome.clone()));
-                (run[0].delivery.log, Settle(settlements.collect()))
-            });
-        let results = settle_all(call, operations.collect()).await;
+        let results = settle_all(call, self.operations).await;
         let now = call.shard.now().monotonic;
-        for (planned, result) in self.deliveries.into_iter().zip(results) {
-            let PlannedSettlement {
-                key,
-                delivery,
-                outcome,
-            } = planned;
-            let renewed_ms = match outcome {
-                Outcome::Extend(lease_ms) => Some(lease_ms),
-                _ => None,
-            };
-            session.on_settled(key, delivery, renewed_ms, result, now);
-            self.results.add(key, result.err());
+        let mut remaining = Vec::new();
+        for (delivery, result) in self.deliveries.into_iter().zip(results) {
+            if let Err(rejection) = result {
+                self.results.add(delivery.key(), Some(rejection));
+            }
+            remaining.extend(delivery.after(result, now));
         }
+        session.restore(remaining);
         self.results
     }
 }
@@ -197,10 +203,12 @@ async fn settle_receipts(
     let service = &call.service;
     let group = request.group_id.as_str();
     let mut acknowledged = Acknowledged::default();
+    // For each partition, the error of each batch that is not settled.
     let mut checks = Vec::new();
     let mut operations = Vec::new();
     let mut covered: BTreeMap<PartitionId, u64> = BTreeMap::new();
     let mut error_bytes_left = ERROR_COPIES_BYTES_MAX;
+    let mut verify = service.share_groups().receipt_verifier(group);
     for (key @ (topic, index), batches) in requested_partitions(&request.topics) {
         consume_budget().await;
         let source = service
@@ -210,41 +218,44 @@ async fn settle_receipts(
         let Ok(source) = source else { continue };
         let log = service.subscriptions().retry_log(group, source);
         let offsets = covered.entry(source).or_default();
-        let converted = collect_yielding(batches.iter().map(|batch| {
-            let receipt = service
-                .share_groups()
-                .verify_receipt(group, &batch.receipt)?;
-            let settlement = if Some(receipt.log) == log && receipt.offset == WHOLE_LEASE {
-                receipt_settlement(batch, receipt.lease, lease_ms)
-            } else {
-                Err(Rejection::InvalidReceipt)
-            };
-            let settlement = settlement.and_then(|mut settlement| {
-                limit_error_copies(&mut settlement, &mut error_bytes_left);
-                *offsets += u64::from(settlement.count);
-                let is_within_limit = *offsets <= SETTLED_OFFSETS_MAX;
-                is_within_limit
-                    .then_some(settlement)
-                    .ok_or(Rejection::InvalidRequest)
-            });
-            settlement.inspect_err(|_| count_invalid(call))
-        }))
-        .await;
-        checks.extend(
-            converted
-                .iter()
-                .map(|settlement| (key, settlement.as_ref().err().copied())),
-        );
-        let settlements = Vec::from_iter(converted.into_iter().flatten());
+        let mut convert = |batch: &AcknowledgementBatch, receipt: Receipt| {
+            if Some(receipt.log) != log || receipt.offset != WHOLE_LEASE {
+                return Err(Rejection::InvalidReceipt);
+            }
+            let mut settlement = receipt_settlement(batch, receipt.lease, lease_ms)?;
+            limit_error_copies(&mut settlement, &mut error_bytes_left);
+            *offsets += u64::from(settlement.count);
+            if *offsets > SETTLED_OFFSETS_MAX {
+                return Err(Rejection::InvalidRequest);
+            }
+            Ok(settlement)
+        };
+        let mut errors = Vec::with_capacity(batches.len());
+        let mut settlements = Vec::with_capacity(batches.len());
+        for batches in batches.chunk_by(|a, b| a.receipt == b.receipt) {
+            let receipt = verify(&batches[0].receipt);
+            for batch in batches {
+                consume_budget().await;
+                let converted = receipt.and_then(|receipt| {
+                    convert(batch, receipt).inspect_err(|_| count_invalid(call))
+                });
+                errors.push(converted.as_ref().err().copied());
+                settlements.extend(converted);
+            }
+        }
+        checks.push((key, errors));
         if !settlements.is_empty()
             && let Some(log) = log
         {
             operations.push((log, Settle(settlements)));
         }
     }
-    let mut results = settle_all(call, operations).await.into_iter();
-    for (key, error) in checks {
-        acknowledged.add_batch(key, error.or_else(|| results.next()?.err()));
+    let mut results = settle_all(call, operations).await;
+    for (key, mut errors) in checks {
+        for error in errors.iter_mut().filter(|error| error.is_none()) {
+            *error = results.next().and_then(Result::err);
+        }
+        acknowledged.add_batches(key, &errors);
     }
     acknowledged
 }
@@ -265,17 +276,16 @@ fn limit_error_copies(settlement: &mut Settlement, bytes_left: &mut usize) {
 async fn settle_all(
     call: &Call,
     operations: Vec<(PartitionId, Settle)>,
-) -> Vec<Result<Settled, Rejection>> {
+) -> impl Iterator<Item = Result<Settled, Rejection>> {
     let counts = Vec::from_iter(operations.iter().map(|(_, settle)| settle.0.len()));
     let responses = call.service.share_groups().call_each(operations).await;
-    let results = responses
+    responses
         .into_iter()
         .zip(counts)
         .flat_map(|(response, count)| match response {
             Ok(results) if results.len() == count => results,
             other => vec![other.and(Err(Rejection::NotLeader)); count],
-        });
-    results.collect()
+        })
 }
 
 fn count_invalid(call: &Call) {

@@ -7,6 +7,7 @@
 //!    session run one at a time, at the head of the response queue.
 //! 3. A session that is dropped reports a disconnect to the retry logs of its deliveries.
 //! 4. The core knows the running leases that each session held after its last request. A controlled shutdown waits for them.
+//! 5. A session that ends leaves its pace to the next session of its member on this broker.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,6 +46,8 @@ pub(crate) struct OpenSession {
     taken_over: Option<BTreeSet<PartitionKey>>,
     /// The key in `Shard::share_holds`. Unlike `id`, it is never repeated.
     serial: u64,
+    /// The key in `ResolvedSettings::share_paces`.
+    pace_key: SessionId,
     group: String,
     member: String,
     /// The request that opened the session.
@@ -80,7 +83,7 @@ impl OpenSession {
             return;
         };
         // The request may acknowledge the session's own deliveries.
-        taken_over.extend(self.state.leases().into_keys().map(|(key, _)| key));
+        taken_over.extend(self.state.leased_partitions());
         taken_over.retain(|key| self.state.partitions().contains(key));
         let added = logs.iter().filter(|(_, key)| !taken_over.contains(*key));
         let added = Vec::from_iter(added.map(|(log, key)| (*log, *key)));
@@ -102,8 +105,8 @@ impl OpenSession {
     /// and renewals once it learned of the new leader.
     pub fn is_handing_over(&self) -> bool {
         let shard = &self.call.shard;
-        let held = self.state.held_partitions(shard.now().monotonic);
-        held.into_keys().any(|key| {
+        let mut held = self.state.held_partitions(shard.now().monotonic);
+        held.any(|(key, _)| {
             shard.is_leaving() || led_partition(&self.call, key) == Err(Rejection::NotLeader)
         })
     }
@@ -112,7 +115,7 @@ impl OpenSession {
     fn record_holds(&self) {
         let shard = &self.call.shard;
         let held = self.state.held_partitions(shard.now().monotonic);
-        let held = held.into_iter().map(|((topic, index), until)| {
+        let held = held.map(|((topic, index), until)| {
             let partition = PartitionIndex(index.unsigned_abs());
             (PartitionId { topic, partition }, until)
         });
@@ -123,8 +126,10 @@ impl OpenSession {
     /// Ends the leases. Those that cannot be reached expire instead.
     fn end(&mut self, is_closed: bool) -> Option<impl Future<Output = ()> + use<>> {
         let state = take(&mut self.state);
+        let paces = &self.call.shard.settings().share_paces;
+        paces.save(self.pace_key, state.pace());
         // Only these end, because a half-open connection can outlast the start of a successor with the same session id.
-        let leases = state.leases();
+        let leases = state.lease_ids();
         let operations = Vec::from_iter(leases.into_iter().map(|((key, log), ids)| {
             // The Java client also closes a session whose partitions have moved, while the application
             // is still processing their records.
@@ -197,17 +202,21 @@ impl ShareSessions {
             open.retain(|session| !is_requested(session));
             let takes_over = self.library.is_librdkafka();
             let serial = u128::from_be_bytes(random_id()) as u64;
+            let user = &call.service.principal().name;
             let id = if takes_over {
-                SessionId::of_member(&call.service.principal().name, member)
+                SessionId::of_member(user, member)
             } else {
                 SessionId(serial)
             };
+            let pace_key = SessionId::of_member(user, &format!("{group}/{member}"));
+            let pace = call.shard.settings().share_paces.take(pace_key);
             let mut session = OpenSession {
                 id,
-                state: ShareSession::default(),
+                state: ShareSession::open(pace, call.shard.now().monotonic),
                 early_responses: EarlyResponses::default(),
                 taken_over: takes_over.then(BTreeSet::new),
                 serial,
+                pace_key,
                 group: group.to_owned(),
                 member: member.to_owned(),
                 call: call.clone(),
