@@ -4,7 +4,7 @@
     cargo build --release && cargo build --release -p corelog-client --features tokio --example share_workers
     benches/delivery.py --directory /var/tmp/corelog-delivery [--zones 3] [--only PART]... [--quick]
 
-Prints Markdown tables and exits with status 1 if a target is missed. The part `compare` takes up to ten minutes, and the
+Prints Markdown tables and exits with status 1 if a target is missed. The part `compare` takes about 15 minutes, and the
 others five together. Needs Go, and for the parts `compare` and `unordered` also Java and Maven.
 """
 
@@ -26,11 +26,12 @@ import plot
 import queue_plot
 import queues
 from fixtures import Corelog
-from processes import ROOT, progress, run, split_cpus, start, wait_for
+from processes import HERE, INSTALLED, ROOT, progress, run, split_cpus, start, wait_for
 from targets import header, missed, row
 from workloads import build_load, load
 
 GROUPS = (f"group-{number}" for number in itertools.count())
+SHARE_WORKERS = INSTALLED / "share-workers"
 KEY_ORDER = {"corelog.order": "key"}
 
 
@@ -142,16 +143,65 @@ def scaling():
     row("64 workers, 1% poison", f"{poisoned:,.0f}", f"{poisoned / many:.2f}", target="0.9", is_met=poisoned > 0.9 * many)
 
 
+def share_backlog(bootstrap):
+    """Fills the topic `load`. Returns a function that drains it with each fetch size, and returns the messages per second."""
+    records = 50_000 if ARGUMENTS.quick else 300_000
+    load(bootstrap, "publish", records=records, keys=queues.KEYS)
+    command = [SHARE_WORKERS, f"--bootstrap={bootstrap}", "--topic=load", f"--records={records}", f"--workers={queues.WORKERS}"]
+    # Otherwise the kernel would write Kafka's log during a round.
+    os.sync()
+
+    def drain(label):
+        rates = {size: float(run(*command, f"--group={next(GROUPS)}", f"--fetch-records={size}", timeout=120)) for size in (500, 5_000)}
+        progress(f"{time.monotonic() - queues.STARTED:.0f} s, one broker, {label}: {rates}")
+        return rates
+
+    return drain
+
+
+@contextlib.contextmanager
+def one_broker():
+    """Compares an ordered share group with Kafka's unordered one. Warms Kafka up on entry, and measures both on exit."""
+    run("go", "build", "-o", SHARE_WORKERS, ".", cwd=HERE / "shares")
+    with running([queues.ShareGroup], 1) as [queue]:
+        queue.add_topic("load", queues.PARTITIONS)
+        drain, deadline = share_backlog(queue.bootstrap()), time.monotonic() + ARGUMENTS.warm_up / 2
+        while time.monotonic() < deadline:
+            drain("Kafka (warm-up)")
+        yield
+        kafka_rounds = [drain("Kafka") for _ in range(ARGUMENTS.rounds)]
+    with start_corelog(zones=1) as corelog:
+        corelog.call("topics", name="load", partitions=queues.PARTITIONS, settings=KEY_ORDER)
+        drain = share_backlog(corelog.bootstrap)
+        corelog_rounds = [drain("corelog") for _ in range(ARGUMENTS.rounds)]
+    header("Backlog on one broker, 1 KB messages per second", "corelog, ordered", "Kafka share group, unordered", "ratio")
+    for size in corelog_rounds[0]:
+        ours, theirs = (statistics.median(rates[size] for rates in rounds) for rounds in (corelog_rounds, kafka_rounds))
+        target, is_met = ("2", ours >= 2 * theirs) if size == 500 else ("", True)
+        row(f"fetches of {size:,}", f"{ours:,.0f}", f"{theirs:,.0f}", f"{ours / theirs:.2f}", target=target, is_met=is_met)
+
+
 def compare():
-    """Compares the work queues of peers/queues.py, each on three brokers."""
+    """Compares the work queues of peers/queues.py, each on three brokers, and then two of them on one broker."""
     results = {}
-    for kinds in queues.CLUSTERS:
-        with running(kinds, 3) as started:
-            results |= {queue.title: queues.measure(queue, ARGUMENTS.quick) for queue in started}
-    print(queues.table(results))
-    if ARGUMENTS.plots:
-        ARGUMENTS.plots.mkdir(parents=True, exist_ok=True)
-        plot.save(queues.panels(results), ARGUMENTS.plots / "work-queues.json", queue_plot.__file__)
+    # A cluster waits for the timeout of its killed worker while the next one warms up, and stops before that one is measured.
+    with contextlib.ExitStack() as previous:
+        for kinds in queues.CLUSTERS:
+            with contextlib.ExitStack() as current:
+                started = current.enter_context(running(kinds, 3))
+                for queue in started:
+                    queues.warm_up(queue, ARGUMENTS.warm_up, ARGUMENTS.quick)
+                previous.close()
+                results |= {queue.title: queues.measure(queue, ARGUMENTS.rounds, ARGUMENTS.quick) for queue in started}
+                for queue in started:
+                    current.enter_context(queues.killed_worker(queue, results[queue.title]))
+                previous.push(current.pop_all())
+        with one_broker():
+            previous.close()
+            print(queues.table(results), end="\n\n", flush=True)
+            if ARGUMENTS.plots:
+                ARGUMENTS.plots.mkdir(parents=True, exist_ok=True)
+                plot.save(queues.panels(results), ARGUMENTS.plots / "work-queues.json", queue_plot.__file__)
     if any(counts["lost"] or counts["out_of_order"] for trials in results["corelog"].values() for _, counts in trials):
         missed.append("corelog lost or reordered messages")
 
@@ -189,6 +239,9 @@ if __name__ == "__main__":
     parser.add_argument("--only", action="append", choices=PARTS)
     parser.add_argument("--plots", type=pathlib.Path, metavar="DIRECTORY", help="plot the results of the part `compare`")
     parser.add_argument("--quick", action="store_true", help="smoke test of `key_order`, `scaling` and `compare`, with few messages")
+    parser.add_argument("--rounds", type=int, default=3, help="measured rounds of the part `compare` (default: %(default)s)")
+    parser.add_argument("--warm-up", type=float, default=120, metavar="SECONDS",
+                        help="warm-up of Kafka in the part `compare`; the other JVMs get multiples of it (default: %(default)s)")
     ARGUMENTS = parser.parse_args()
     ARGUMENTS.directory.mkdir(parents=True, exist_ok=True)
     build_load()

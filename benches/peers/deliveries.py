@@ -36,7 +36,10 @@ def check(messages, log):
     for number, (key, is_poison, _) in enumerate(messages):
         if times := calls.pop(number, None):
             finished_us[number] = max(times) if is_poison else min(times)
-            counts.update({"poison": 1, "poison_attempts": len(times)} if is_poison else {"duplicated": len(times) - 1})
+            if is_poison:
+                counts.update(poison=1, poison_attempts=len(times))
+            else:
+                counts["duplicated"] += len(times) - 1
             counts["out_of_order"] += finished_us[number] < latest_us.get(key, 0)
             latest_us[key] = max(finished_us[number], latest_us.get(key, 0))
         else:

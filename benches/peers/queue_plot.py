@@ -11,7 +11,7 @@ def draw(panels):
     """`panels` maps a title to its bars, each of which is a system, its value and a label."""
     from matplotlib.figure import Figure
 
-    figure = Figure(figsize=(9, 1.3 * len(panels)), layout="constrained")
+    figure = Figure(figsize=(9, 1.5 * len(panels)), layout="constrained")
     for axes, (title, bars) in zip(figure.subplots(len(panels)), panels.items()):
         systems, values, labels = zip(*bars)
         colors = [plot.COLORS.get(system, "#999999") for system in systems]

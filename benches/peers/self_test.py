@@ -2,7 +2,9 @@
 """Tests the statistics, the delivery checker and CPU assignment. Has no dependencies: benches/peers/self_test.py"""
 
 import unittest
+from collections import Counter
 
+import queues
 from deliveries import Message, check
 from processes import cpu_list, split_cpus
 from report import interval, check_targets, is_improving, is_rising, panels, table
@@ -67,6 +69,15 @@ class SelfTest(unittest.TestCase):
         self.assertEqual(split_cpus([0, 1, 2, 3], 3), ([[0, 1, 2, 3]] * 3, [0, 1, 2, 3]))
         self.assertEqual(split_cpus(cpu_list("0-7"), 3), ([[0, 1], [2, 3], [4, 5]], [6, 7]))
         self.assertEqual(cpu_list("0-2,8"), [0, 1, 2, 8])
+
+    def test_work_queue_cells_have_the_median_round_and_the_most_faults(self):
+        clean = Counter(published=100, poison=1, poison_attempts=3)
+        rates = [(900, clean), (100, clean + Counter(duplicated=2)), (200, clean)]
+        trials = {"backlog": rates, "busy key": rates, "poison": rates, "kill": [(30, clean)],
+                  "stream": [((20, 14), clean), ((90, 11), clean), ((30, 12), clean)]}
+        rows = queues.rows({"one": trials})
+        self.assertEqual(rows["Backlog: messages/s"], [("one", 200, "200; 2 duplicated")])
+        self.assertEqual(rows["Healthy stream: p99 latency, ms"], [("one", 30, "30 (median 12)")])
 
     def test_checker_counts_lost_duplicated_and_reordered_messages(self):
         messages = [Message(key) for key in (1, 1, 1, 2, 2, 3)]

@@ -2,9 +2,7 @@ import io.confluent.parallelconsumer.PCRetriableException;
 import io.confluent.parallelconsumer.ParallelConsumerOptions;
 import io.confluent.parallelconsumer.ParallelStreamProcessor;
 import java.io.FileOutputStream;
-import java.io.IOException;
 import java.time.Duration;
-import java.time.Instant;
 import java.util.ArrayList;
 import java.util.HashMap;
 import java.util.List;
@@ -36,10 +34,7 @@ public class Workers {
     static final int BUFFERED_MAX = 20_000;
 
     public static void main(String[] arguments) throws Exception {
-        Thread.setDefaultUncaughtExceptionHandler((thread, error) -> {
-            error.printStackTrace();
-            Runtime.getRuntime().halt(1);
-        });
+        Handler.exitOnFailure();
         int concurrency = Integer.parseInt(arguments[2]);
         int attempts = Integer.parseInt(arguments[3]);
         var input = new Scanner(System.in);
@@ -59,22 +54,6 @@ public class Workers {
             }
             System.out.println(stop);
         }
-    }
-
-    /** Returns whether the message succeeded. */
-    static boolean handle(String value, FileOutputStream log) {
-        String[] fields = value.split(" ", 4);
-        long workMs = Long.parseLong(fields[1]);
-        try {
-            if (workMs > 0) {
-                Thread.sleep(workMs);
-            }
-            Instant now = Instant.now();
-            log.write((fields[0] + " " + (now.getEpochSecond() * 1_000_000 + now.getNano() / 1_000) + "\n").getBytes());
-        } catch (InterruptedException | IOException error) {
-            throw new IllegalStateException(error);
-        }
-        return !fields[2].equals("poison");
     }
 
     static class Share {
@@ -108,7 +87,7 @@ public class Workers {
                 while (!isStopping.get()) {
                     var records = consumer.poll(Duration.ofMillis(500));
                     var tasks = new ArrayList<Callable<Boolean>>();
-                    records.forEach(record -> tasks.add(() -> handle(record.value(), log)));
+                    records.forEach(record -> tasks.add(() -> Handler.handle(record.value(), log)));
                     var results = handlers.invokeAll(tasks).iterator();
                     for (var record : records) {
                         var failure = record.deliveryCount().get() < attempts ? AcknowledgeType.RELEASE : AcknowledgeType.REJECT;
@@ -133,7 +112,7 @@ public class Workers {
             processor.subscribe(List.of(topic));
             processor.poll(context -> {
                 // The library retries forever. A handler gives a message up by returning normally.
-                if (!handle(context.value(), log) && context.getSingleRecord().getNumberOfFailedAttempts() + 1 < attempts) {
+                if (!Handler.handle(context.value(), log) && context.getSingleRecord().getNumberOfFailedAttempts() + 1 < attempts) {
                     throw new PCRetriableException("poison");
                 }
             });
