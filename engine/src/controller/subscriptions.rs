@@ -82,10 +82,11 @@ pub fn find_subscription(
     ))
 }
 
-/// Plans a subscription with its retry topic.
+/// Plans a subscription with its retry topic. Low disk space does not prevent a group from starting, because retention may wait
+/// for it to drain the topic.
 ///
 /// # Errors
-/// Those of [`find_subscription`], [`Rejection::PolicyViolation`] while disk space is low, or
+/// Those of [`find_subscription`], [`Rejection::PolicyViolation`] for a shadow group while disk space is low, or
 /// [`Rejection::MetadataLimitReached`] at a broker's limit of replicas.
 pub fn subscribe(
     image: &Image,
@@ -108,7 +109,10 @@ pub fn subscribe(
         partitions.push(new.place_retry_log(partition, random_id)?);
     }
     new.check_limits(&partitions, 0)?;
-    new.check_disk_space(&partitions)?;
+    // A shadow group only stores further copies of dead letters.
+    if request.kind == SubscriptionKind::Shadow {
+        new.check_disk_space(&partitions)?;
+    }
     let secret = u128::from_le_bytes(random_id());
     Ok(vec![MetadataRecord::SubscriptionCreated(Box::new(
         SubscriptionCreated {

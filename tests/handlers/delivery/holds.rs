@@ -198,6 +198,35 @@ fn group_of_members_holds_the_partitions_in_which_it_has_not_committed_yet() {
 }
 
 #[test]
+fn new_share_group_drains_a_topic_on_a_low_disk() {
+    let mut fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
+    fixture.publish("t", &[("a", "good"), ("b", "retried"), ("c", "bad")]);
+    fixture.cluster.brokers[0].restart_with(|options: &mut BrokerOptions| {
+        options.settings.disk_low_free_bytes = AutoOr::Value(1 << 50);
+        options.settings.disk_full_free_bytes = AutoOr::Value(1 << 20);
+    });
+    wait::until("the disk is low", || {
+        let level = fixture
+            .broker()
+            .counter("corelog_disk_level{level=\"low\"}");
+        level.is_ok_and(|gauge| gauge == 1)
+    });
+    assert_eq!(
+        fixture.error("/v1/topics", json!({ "name": "other" })),
+        "policy_violation"
+    );
+    let leased = fixture.lease("g", "t", 3);
+    fixture.ack("g", &leased[..1]);
+    fixture.nack("g", &leased[1..2], "transient", "busy");
+    fixture.nack("g", &leased[2..], "permanent", "invalid");
+    assert_eq!(fixture.lease("g", "t", 1)[0]["payload"], "retried");
+    wait::until("the dead letter is stored", || {
+        fixture.get("/v1/groups/g/dead-letters?topic=t")["dead_letters"][0]["payload"] == "bad"
+    });
+}
+
+#[test]
 fn size_limit_and_purge_do_not_wait() {
     let fixture = Fixture::standalone();
     fixture.create_topic("t", 1, expiring(true));

@@ -130,6 +130,27 @@ fn retry_logs_avoid_the_full_broker_of_their_source() {
 }
 
 #[test]
+fn only_a_shadow_group_needs_disk_space_to_start() {
+    let (mut world, partitions) = four_brokers();
+    let image = world.image.clone();
+    let defaults = defaults_with(&[(1, LOW), (2, LOW), (3, LOW), (4, FULL)]);
+    for (kind, expected) in [
+        (SubscriptionKind::Share, None),
+        (SubscriptionKind::Consumer, None),
+        (SubscriptionKind::Shadow, Some(Rejection::PolicyViolation)),
+    ] {
+        let subscription = SubscriptionRequest {
+            group: "workers".into(),
+            source: partitions[0].topic,
+            kind,
+            start_offsets: Vec::new(),
+        };
+        let planned = subscribe(&image, &subscription, &defaults, &mut || world.next_id());
+        assert_eq!(planned.err().map(|error| error.rejection), expected);
+    }
+}
+
+#[test]
 fn moves_that_do_not_fit_are_refused_with_the_missing_bytes() {
     let (mut world, partitions) = four_brokers();
     // A fifth of the spare space remains for growth, and a twentieth of the disk for small logs, so two logs fit.
