@@ -5,7 +5,7 @@ use corelog_api::share as api;
 pub use corelog_api::share::PausedQuery;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::share::{
-    LISTED_ERROR_BYTES_MAX, LISTED_KEY_BYTES_MAX, PausedKey, SourcePosition,
+    KeyState, LISTED_ERROR_BYTES_MAX, LISTED_KEY_BYTES_MAX, PausedKey, SourcePosition,
 };
 
 use super::body::BASE64;
@@ -51,7 +51,10 @@ pub fn paused_response(
             message_key_base64: binary_key.map(|key| BASE64.encode(key)),
             since_ms: paused.since_ms,
             attempts: paused.attempts,
-            error_class: (paused.attempts > 0).then(|| paused.error_class.to_api()),
+            error_class: paused
+                .state()
+                .has_failed()
+                .then(|| paused.error_class.to_api()),
             error: paused.error.clone(),
             waiting: paused.waiting,
             lost: paused.lost,
@@ -143,9 +146,7 @@ pub fn is_selected(body: &api::SkipMatchingRequest, paused: &PausedKey) -> bool 
             .as_ref()
             .is_some_and(|key| key.starts_with(prefix.as_bytes()))
     };
-    let is_dead_letter =
-        paused.retry_at_ms.is_none() && paused.waits_for.is_none() && paused.lost == 0;
-    is_dead_letter
+    paused.state() == KeyState::DeadLettered
         && body.key_prefix.as_ref().is_none_or(has_prefix)
         && body
             .error_class

@@ -7,6 +7,7 @@ use clap::Args;
 use corelog_api::groups::{ChangeGroupSettingsRequest, GroupType};
 use corelog_api::share::{
     ErrorClass, PausedKey, PausedQuery, SkipMatchingRequest, SkipRequest, SkippedMessage,
+    SourcePosition,
 };
 use corelog_api::{Field, Verbatim, operations};
 use corelog_client::admin::{AdminClient, AdminError};
@@ -153,22 +154,56 @@ fn paused_table(rows: impl Iterator<Item = [Cell; 8]>) -> Table {
     Table::new(header, rows)
 }
 
+/// Why a listed key waits. The command line knows only the HTTP API, so it cannot use the engine's type of this name.
+enum KeyState<'a> {
+    Retrying {
+        due_ms: u64,
+    },
+    DeadLettered,
+    Delayed {
+        due_ms: u64,
+    },
+    Held {
+        waits_for: &'a SourcePosition,
+        due_ms: Option<u64>,
+    },
+    Lost {
+        messages: u64,
+    },
+}
+
+fn state_of(entry: &PausedKey) -> KeyState<'_> {
+    match (&entry.waits_for, entry.retry_at_ms) {
+        (Some(waits_for), due_ms) => KeyState::Held { waits_for, due_ms },
+        (None, _) if entry.lost > 0 => KeyState::Lost {
+            messages: entry.lost,
+        },
+        (None, None) => KeyState::DeadLettered,
+        (None, Some(due_ms)) if entry.error_class.is_none() => KeyState::Delayed { due_ms },
+        (None, Some(due_ms)) => KeyState::Retrying { due_ms },
+    }
+}
+
 fn paused_row(entry: &PausedKey, decoded: Option<&Decoded>) -> [Cell; 8] {
     let key = entry.message_key.as_ref().and_then(Option::as_deref);
-    let retry = match (&entry.waits_for, entry.retry_at_ms) {
-        (Some(source), _) => cell(format!(
-            "held for partition {} offset {}",
-            source.partition, source.offset
-        )),
-        (None, Some(at_ms)) => time_cell(at_ms),
-        (None, None) if entry.lost > 0 => cell("after a skip").with_severity(Severity::Bad),
-        (None, None) => cell("dead-lettered").with_severity(Severity::Bad),
-    };
-    let error = match (&entry.waits_for, entry.retry_at_ms) {
-        (Some(_), Some(at_ms)) => cell(format!("(delayed until {})", format_time(at_ms / 1_000))),
-        _ if entry.lost > 0 => cell(format!("(gap: {} deleted before delivery)", entry.lost)),
-        (None, _) if entry.attempts == 0 => cell("(delayed)"),
-        _ => error_cell(&entry.error),
+    let bad = |text| cell(text).with_severity(Severity::Bad);
+    let (retry, error) = match state_of(entry) {
+        KeyState::Retrying { due_ms } => (time_cell(due_ms), error_cell(&entry.error)),
+        KeyState::DeadLettered => (bad("dead-lettered"), error_cell(&entry.error)),
+        KeyState::Delayed { due_ms } => (time_cell(due_ms), cell("(delayed)")),
+        KeyState::Held { waits_for, due_ms } => {
+            let SourcePosition { partition, offset } = waits_for;
+            let delay =
+                |due_ms: u64| cell(format!("(delayed until {})", format_time(due_ms / 1_000)));
+            (
+                cell(format!("held for partition {partition} offset {offset}")),
+                due_ms.map_or_else(|| error_cell(""), delay),
+            )
+        }
+        KeyState::Lost { messages } => (
+            bad("after a skip"),
+            cell(format!("(gap: {messages} deleted before delivery)")),
+        ),
     };
     let base64 = entry.message_key_base64.as_deref();
     [
@@ -251,12 +286,14 @@ fn find_blocking_message(
     let mut paused = Vec::from_iter(paused);
     paused.retain(|entry| {
         (*key == Key::default() || *key == key_of(entry))
-            && entry.waits_for.is_none()
+            && !matches!(state_of(entry), KeyState::Held { .. })
             && partition.is_none_or(|partition| partition == entry.partition)
     });
     // The dead letter of a key precedes its gaps.
     paused.dedup_by(|later, first| {
-        later.lost > 0 && later.partition == first.partition && *key != Key::default()
+        matches!(state_of(later), KeyState::Lost { .. })
+            && later.partition == first.partition
+            && *key != Key::default()
     });
     match paused.as_slice() {
         [entry] => Some((entry.partition, entry.offset)),
