@@ -44,23 +44,16 @@ fn versions_of_a_key_ascend_while_its_topic_grows() {
 #[test]
 fn moved_key_waits_for_a_source_that_is_still_changing_its_order() {
     let key = keys_that_move_twice().next().unwrap();
-    for (from, to, pauses) in [
-        ("none", "key", false),
-        ("none", "partition", false),
-        ("key", "partition", false),
-        ("partition", "key", false),
-        // A paused message defers the change.
-        ("key", "partition", true),
-        ("partition", "key", true),
+    for (from, to) in [
+        ("none", "key"),
+        ("none", "partition"),
+        ("key", "partition"),
+        ("partition", "key"),
     ] {
         let fixture = Fixture::standalone();
         fixture.create_topic("t", 1, json!({ "corelog.order": from }));
         fixture.publish("t", &[(&key, "first"), (&key, "second")]);
         let first = fixture.lease("g", "t", 1);
-        if pauses {
-            fixture.nack("g", &first, "permanent", "invalid");
-            await_dead_letters(&fixture, 1);
-        }
         let order = json!({ "settings": { "corelog.order": to } });
         fixture.call("PATCH", "/v1/topics/t", &order);
         grow(&fixture, "t", 2);
@@ -75,15 +68,7 @@ fn moved_key_waits_for_a_source_that_is_still_changing_its_order() {
         };
         assert_waits();
 
-        if pauses {
-            let skip = match from {
-                "key" => json!({ "topic": "t", "message_key": key }),
-                _ => json!({ "topic": "t", "partition": 0 }),
-            };
-            fixture.post("/v1/groups/g/keys:skip", skip);
-        } else {
-            fixture.ack("g", &first);
-        }
+        fixture.ack("g", &first);
         let second = fixture.lease("g", "t", 1);
         assert_eq!(payloads(&second), ["second"], "{from} to {to}");
         assert_waits();

@@ -13,6 +13,7 @@ mod kafka;
 mod losses;
 mod many_cores;
 mod native_client;
+mod order_changes;
 mod removal;
 mod resets;
 mod runs;

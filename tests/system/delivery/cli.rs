@@ -62,7 +62,7 @@ fn suggested_commands_keep_the_name_of_a_group() {
 }
 
 #[test]
-fn redrive_explains_a_dead_letter_from_before_the_order() {
+fn order_is_refused_while_it_would_strand_a_dead_letter() {
     let fixture = &Fixture::standalone();
     run(
         fixture,
@@ -73,16 +73,14 @@ fn redrive_explains_a_dead_letter_from_before_the_order() {
     wait::until("a dead letter", || {
         run_json(fixture, "dlq list g -t t").len() == 1
     });
-    run(fixture, "corelog topic alter t -c corelog.order=key");
-    // A delivery shows that the group has the new order.
+    for flag in ["", "--dry-run", "--yes"] {
+        let alter = format!("topic alter t -c corelog.order=key {flag}");
+        assert_prints(fixture, &alter, 1, "share group g has");
+    }
     run(
         fixture,
-        "corelog publish t -K : a:2
-        corelog consume t -g g --share -n 1",
+        "corelog topic alter t -c corelog.order=key -c corelog.after_last_attempt=continue",
     );
-    let remedy = "corelog.after_last_attempt=continue";
-    assert_prints(fixture, "dlq redrive g -t t", 0, remedy);
-    run(fixture, &format!("corelog topic alter t -c {remedy}"));
     let redriven = run_json(fixture, "dlq redrive g -t t");
     assert_eq!(redriven[0]["progress"]["redriven"], 1);
 }

@@ -2,11 +2,12 @@
 //!
 //! Invariants:
 //! 1. The dead-letter topic is read with ordinary fetches, so its ACLs, the egress quota and the memory
-//!    budget apply. The source topic must be readable too.
+//!    budget apply. The source topic must be readable too. Only [`waiting`], which returns no records, reads it as the broker.
 //! 2. A page makes at most [`PAGE_READS_MAX`] reads, however few records match.
 
 mod discard;
 pub mod redrives;
+pub(crate) mod waiting;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,6 +16,7 @@ use bytes::Bytes;
 use corelog_batch::{batches, headers};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::{FeatureLevel, Image};
+use corelog_engine::operation::Operation;
 use corelog_engine::rejection::{DetailedRejection, GroupKind, Rejection};
 use corelog_engine::request::{
     DescribeGroup, FetchPartition, FetchRejection, Fetched, GroupState, OffsetFetch, Sync,
@@ -22,7 +24,7 @@ use corelog_engine::request::{
 use corelog_engine::share::{
     ConsumerFailure, Contract, Correction, DeadLetter, DeadLetterRef, DeadLetterState,
     DeliveryEncoder, DescribeDeadLetters, DescribeShare, FindRedrivable, FindRedriven, Message,
-    RedriveCandidate, Settled, Stall, SubscriptionKind,
+    RedriveCandidate, Settled, ShareAction, Stall, SubscriptionKind,
 };
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::operations::PagePosition;
@@ -111,6 +113,13 @@ impl Scope {
                 Some(from.max(at(start))).filter(|position| *position < at(end))
             })
     }
+}
+
+/// Whose permissions apply to a request to a retry log.
+#[derive(Clone, Copy)]
+enum Authority {
+    Principal,
+    Broker,
 }
 
 /// The dead letters of groups.
@@ -543,8 +552,8 @@ impl DeadLetters<'_> {
             let dead_letters = entries.iter().map(|entry| entry.dead_letter.to_ref());
             (*log, Vec::from_iter(dead_letters))
         });
-        let states =
-            stream::iter(lookups).map(|(log, dead_letters)| self.states_of(log, dead_letters));
+        let states = stream::iter(lookups)
+            .map(|(log, dead_letters)| self.states_of(log, dead_letters, Authority::Principal));
         let results: Vec<_> = states.buffered(IN_FLIGHT_REQUESTS_MAX).collect().await;
         for (entries, states) in logs.into_values().zip(results) {
             for (entry, state) in entries.into_iter().zip(states.into_iter().flatten()) {
@@ -557,16 +566,20 @@ impl DeadLetters<'_> {
         self,
         log: PartitionId,
         dead_letters: Vec<DeadLetterRef>,
+        authority: Authority,
     ) -> Result<Vec<DeadLetterState>, Rejection> {
         consume_budget().await;
-        let shares = self.service.share_groups();
         if self.service.shard.image(Image::feature_level) >= FeatureLevel::V0_2 {
-            return shares.call(log, DescribeDeadLetters(dead_letters)).await;
+            return self
+                .ask(log, DescribeDeadLetters(dead_letters), authority)
+                .await;
         }
         // Until the upgrade is finalized, the leader may run 0.1.0.
         let sequences = Vec::from_iter(dead_letters.iter().map(|letter| letter.sequence));
-        let redriven =
-            BTreeSet::from_iter(shares.call(log, FindRedriven(sequences.clone())).await?);
+        let redriven = BTreeSet::from_iter(
+            self.ask(log, FindRedriven(sequences.clone()), authority)
+                .await?,
+        );
         let state = |sequence| {
             if redriven.contains(&sequence) {
                 DeadLetterState::Redriven
@@ -575,6 +588,18 @@ impl DeadLetters<'_> {
             }
         };
         Ok(sequences.into_iter().map(state).collect())
+    }
+
+    async fn ask<O: Operation<Action = ShareAction>>(
+        self,
+        log: PartitionId,
+        operation: O,
+        authority: Authority,
+    ) -> Result<O::Response, Rejection> {
+        match authority {
+            Authority::Principal => self.service.share_groups().call(log, operation).await,
+            Authority::Broker => waiting::ask_as_broker(self.service, log, operation).await,
+        }
     }
 
     /// Reads once. The result can be empty below the high watermark, if memory is short or the remote tier is busy.

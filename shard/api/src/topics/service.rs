@@ -1,6 +1,8 @@
 //! Topic administration. Each operation returns after every core of this broker has applied it.
 
+mod order_change;
 pub mod partitions;
+pub(crate) mod reads;
 mod schemas;
 mod stored_keys;
 
@@ -266,6 +268,7 @@ impl Topics<'_> {
             self.service.pace_metadata_change().await?;
             let stored_keys = Box::pin(self.stored_keys(&change)).await?;
             change.stored_keys = stored_keys;
+            Box::pin(self.check_order_change(&change)).await?;
             let message = |reply| ToSupport::AlterTopic(change, reply);
             self.service
                 .shard

@@ -10,16 +10,14 @@ use corelog_batch::{DecompressStatus, Decompressor, batches, record_refs};
 use corelog_engine::controller::{KeySample, StoredKeys, TopicChange};
 use corelog_engine::ids::{Offset, PartitionId};
 use corelog_engine::metadata::placement::KeyPlacement;
-use corelog_engine::metadata::{Isolation, Setting, Topic};
+use corelog_engine::metadata::{Setting, Topic};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::request::{Fetch, FetchPartition, Request, Response};
+use corelog_engine::request::{Request, Response};
 use corelog_runtime::tenants::consume_bytes;
-use corelog_runtime::timeout;
 
 use super::Topics;
-use crate::fetch::service::RESERVE_TIMEOUT;
+use super::reads::read_as_broker;
 use crate::mesh::ToSupport;
-use crate::reservation::Pool;
 use crate::service::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
 use crate::service::{Routing, Service};
 
@@ -32,9 +30,6 @@ const READ_BYTES: usize = 2 << 20;
 
 /// A codec can exceed that part by one block. A batch with a larger block is left out. In bytes.
 const DECOMPRESSED_BYTES_MAX: usize = 8 << 20;
-
-/// How long a read waits for the object store, in milliseconds.
-const READ_WAIT_MS: u64 = 2_000;
 
 impl Topics<'_> {
     /// The value of [`TopicChange::stored_keys`] for an authorized change. Fails if a partition is unavailable.
@@ -127,36 +122,7 @@ async fn read_keys(
     count: NonZeroU32,
     sample: &mut KeySample,
 ) -> Result<(), Rejection> {
-    let reserve = service.shard.pools.reserve(Pool::Responses, READ_BYTES);
-    let reserved = timeout(RESERVE_TIMEOUT, reserve).await;
-    let mut reservation = reserved.ok_or(Rejection::Overloaded)?;
-    let fetch = Fetch {
-        partitions: vec![FetchPartition {
-            partition,
-            offset: start,
-            bytes_max: READ_BYTES,
-            leader_epoch: None,
-            last_fetched_epoch: None,
-            skips_deleted: true,
-        }],
-        bytes_min: 1,
-        bytes_max: READ_BYTES,
-        wait_until: service.shard.now().monotonic.plus_ms(READ_WAIT_MS),
-        client_zone: None,
-        isolation: Isolation::ReadUncommitted,
-        reader: None,
-        watcher: None,
-        session: None,
-    };
-    let response = service.send_as_broker(partition, Request::Fetch(fetch));
-    let Response::Fetched(mut parts) = response.await? else {
-        return Err(Rejection::NotLeader);
-    };
-    let part = parts.pop().ok_or(Rejection::NotLeader)?;
-    let regions = part.result.map_err(|error| error.rejection)?.batches;
-    if regions.is_empty() {
-        return Err(Rejection::RequestTimedOut);
-    }
+    let (regions, mut reservation) = read_as_broker(service, partition, start, READ_BYTES).await?;
     reservation.resize(regions.iter().map(Bytes::len).sum::<usize>() + READ_BYTES);
     for (header, batch) in regions.into_iter().flat_map(batches).map_while(Result::ok) {
         if header.attributes.is_control() {
