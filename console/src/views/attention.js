@@ -15,7 +15,7 @@ export const useFindings = () => usePoll(async (signal) => (await get("v1/attent
 const CODE = /`((?:'[^']*'|\\.|[^`'\\])*)`/;
 
 /** Renders the commands in a remedy as code, exactly as the broker has quoted them. */
-const withCode = (text) =>
+export const withCode = (text) =>
   text.split(CODE).map((part, index) => (index % 2 ? html`<code class="command">${part}</code>` : format.visible(part)));
 
 /** Names the subject of a finding, with a link to the page that shows the cause. */

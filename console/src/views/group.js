@@ -21,6 +21,7 @@ import {
 import * as format from "../format.js";
 import { usePermissions } from "../permissions.js";
 import { link, otherTenant, usePoll } from "../state.js";
+import { withCode } from "./attention.js";
 import { DeadLetters } from "./dead_letters.js";
 import { EMPTY_NOTE, FALLING_BEHIND, catchUp, describeGroup, isPaused, lostMessages, shareTotal } from "./groups.js";
 import { Reset } from "./reset.js";
@@ -32,6 +33,20 @@ const SHARE_COLUMNS = [
   numberColumn("Paused keys", ({ share }) => share?.paused_keys),
   ["Stall", ({ share }) => (share?.stall ? html`<${Badge} tone="warning">${share.stall}<//>` : "–")],
 ];
+
+/** The part of the lag for which more workers would not help. */
+function Blocked({ blocked }) {
+  const columns = [
+    numberColumn("Messages", (it) => it.records),
+    ["Reason", (it) => format.sentence(it.cause)],
+    ["Remedy", (it) => (it.remedy ? withCode(it.remedy) : "–")],
+  ];
+  return html`
+    <${Card} title="Blocked messages" note="More workers do not help with these">
+      <${Table} columns=${columns} rows=${blocked} rowKey=${(it) => it.reason} />
+    <//>
+  `;
+}
 
 function Lag({ group, tenant, time }) {
   const isShare = group.type === "share";
@@ -62,6 +77,7 @@ function Lag({ group, tenant, time }) {
     }
     ${unknown > 0 && html`<${Notice} tone="warning">The lag of ${format.plural(unknown, "partition")} is unknown.<//>`}
     <${Stats} items=${stats} />
+    ${group.blocked?.length > 0 && html`<${Blocked} blocked=${group.blocked} />`}
     <${Card} title="Lag over time" note=${!isShare && group.state === "Empty" && EMPTY_NOTE}>
       <${Chart} id="group/${tenant}/${group.group}" title="Messages" labels=${["lag"]} time=${time} values=${[lag]}
         format=${format.count} />

@@ -23,12 +23,13 @@ const READERS_INTERVAL_MS = 60_000;
 /** A Kafka consumer commits every five seconds by default, so a younger lag has no meaningful trend. */
 const COMMIT_INTERVAL_MS = 5_000;
 
-/** The labels of the stalls that a list marks. The others are short steps of a change. */
+/** The labels of the stalls that a list marks. `draining` only follows from the lag of another partition. */
 const STALLS = {
   paused: "paused",
   failed_message: "stopped by a failure",
   gap: "stopped at a gap",
   outage: "backing off",
+  order_change: "changing its order",
   dead_letter_rate: "stalled",
   dead_letter_topic: "stalled",
   state_limit: "stalled",

@@ -4,11 +4,11 @@ use alloc::format;
 
 use super::{
     Coverage, DeadLetterSummary, Evidence, Reader, Remedy, State, Subject, Transaction, Verdict,
-    timeline,
+    Wait, timeline,
 };
 use crate::ids::Offset;
 use crate::metadata::Isolation;
-use crate::share::{Blocker, Contract, DeadLetterState, SourcePosition, Stage, Stall};
+use crate::share::{Blocker, Contract, DeadLetterState, SourcePosition, Stage};
 
 /// Decides the state of `subject` in one group.
 pub fn decide(subject: &Subject, evidence: &Evidence, now_ms: u64) -> Verdict {
@@ -70,15 +70,11 @@ impl Case<'_> {
             )),
             (None, None) => unread("The group has no committed offset in this partition."),
         };
-        match self.subject.transaction {
-            Some(Transaction::Aborted) => {
-                verdict.add_detail("Consumers with read_committed never receive it.");
-            }
-            Some(Transaction::Undecided) => {
-                verdict.add_detail("Consumers with read_committed wait for an open transaction.");
-                verdict.remedies.push(Remedy::ListTransactions);
-            }
-            Some(Transaction::Committed) | None => {}
+        if self.subject.transaction == Some(Transaction::Aborted) {
+            verdict.add_detail("Consumers with read_committed never receive it.");
+        } else if self.subject.is_unstable {
+            verdict.add_detail("Consumers with read_committed wait for an open transaction.");
+            verdict.remedies.push(Remedy::ListTransactions);
         }
         verdict
     }
@@ -101,21 +97,15 @@ impl Case<'_> {
         start: Offset,
     ) -> Verdict {
         let inspection = &self.evidence.inspection;
-        let transaction = if isolation == Isolation::ReadCommitted {
-            self.subject.transaction
-        } else {
-            None
-        };
+        let reads_committed = isolation == Isolation::ReadCommitted;
+        let is_aborted = self.subject.transaction == Some(Transaction::Aborted);
         match inspection.stage {
-            Stage::Undelivered | Stage::Passed if transaction == Some(Transaction::Aborted) => {
-                Verdict::new(
-                    State::Skipped,
-                    "Its transaction was aborted, and the group receives only committed messages.",
-                )
-            }
-            Stage::Undelivered if transaction == Some(Transaction::Undecided) => {
-                Verdict::new(State::Blocked, "It waits for an open transaction.")
-                    .with_remedy(Remedy::ListTransactions)
+            Stage::Undelivered | Stage::Passed if reads_committed && is_aborted => Verdict::new(
+                State::Skipped,
+                "Its transaction was aborted, and the group receives only committed messages.",
+            ),
+            Stage::Undelivered if reads_committed && self.subject.is_unstable => {
+                blocked(Wait::Transaction).with_remedy(Remedy::ListTransactions)
             }
             Stage::Undelivered if self.subject.is_removed && !inspection.is_buffered => expired(),
             Stage::Undelivered => self.undelivered(contract, self.subject.deliver_at_ms),
@@ -130,8 +120,8 @@ impl Case<'_> {
             Stage::Retrying(due_ms) if due_ms > self.now_ms => {
                 Verdict::new(State::Retrying, "It has failed, and waits for a retry.").until(due_ms)
             }
-            Stage::Retrying(_) => self.available(State::Retrying, "Its retry is due"),
-            Stage::Redriven => self.available(State::Redriven, "It was redriven"),
+            Stage::Retrying(_) => self.available(contract, State::Retrying, "Its retry is due"),
+            Stage::Redriven => self.available(contract, State::Redriven, "It was redriven"),
             Stage::Paused => self.paused(contract),
             Stage::InOutbox => in_outbox().with_remedy(Remedy::DescribeGroup),
             Stage::Acknowledged => Verdict::new(
@@ -143,22 +133,15 @@ impl Case<'_> {
         }
     }
 
-    /// The verdict for a copy that the next fetch could receive, unless its partition leases nothing or only probes.
-    fn available(&self, state: State, cause: &str) -> Verdict {
-        let detail = match self.evidence.inspection.stall {
-            Some(
-                stall @ (Stall::Paused
-                | Stall::Gap
-                | Stall::Outage
-                | Stall::DeadLetterRate
-                | Stall::OrderChange),
-            ) => {
-                format!(
-                    "{cause}, but its partition reports the stall {}.",
-                    stall.name()
-                )
-            }
-            _ => format!("{cause}, and waits for a worker."),
+    /// The verdict for a copy that the next fetch could receive, unless its key or its partition holds it back.
+    fn available(&self, contract: Contract, state: State, event: &str) -> Verdict {
+        let inspection = &self.evidence.inspection;
+        if let Some(blocker) = inspection.blocker {
+            return behind_message(blocker, contract, self.evidence);
+        }
+        let detail = match inspection.stall.and_then(Wait::of_retries) {
+            Some(wait) => format!("{event}, but it waits, because {}.", wait.cause()),
+            None => format!("{event}, and waits for a worker."),
         };
         Verdict::new(state, detail).with_remedy(Remedy::DescribeGroup)
     }
@@ -173,13 +156,9 @@ impl Case<'_> {
                 .until(due_ms)
                 .with_remedy(Remedy::SkipPartition(self.offset));
         }
-        match inspection.stall {
-            // Delivery continues until the waiting dead letters reach their limit.
-            None | Some(Stall::DeadLetterTopic) => unread("It waits for a worker."),
-            Some(stall) => {
-                let detail = format!("Its partition reports the stall {}.", stall.name());
-                Verdict::new(State::Blocked, detail).with_remedy(Remedy::DescribeGroup)
-            }
+        match inspection.stall.and_then(Wait::of_new_messages) {
+            Some(wait) => blocked(wait).with_remedy(Remedy::DescribeGroup),
+            None => unread("It waits for a worker."),
         }
     }
 
@@ -281,6 +260,13 @@ impl Case<'_> {
 
 fn unread(detail: &str) -> Verdict {
     Verdict::new(State::Unread, detail).with_remedy(Remedy::DescribeGroup)
+}
+
+fn blocked(wait: Wait) -> Verdict {
+    Verdict::new(
+        State::Blocked,
+        format!("It waits, because {}.", wait.cause()),
+    )
 }
 
 fn expired() -> Verdict {

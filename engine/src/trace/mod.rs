@@ -10,6 +10,7 @@ mod decision;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod waits;
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -21,6 +22,7 @@ use crate::metadata::Isolation;
 use crate::share::{Contract, DeadLetterState, FailedAttempt, History, Inspection, SourcePosition};
 
 pub use decision::decide;
+pub use waits::Wait;
 
 /// A traced message.
 #[derive(Clone, Debug)]
@@ -37,6 +39,8 @@ pub struct Subject {
     pub deliver_at_ms: Option<u64>,
     /// The outcome of its transaction, if it has one.
     pub transaction: Option<Transaction>,
+    /// Whether it is at or after the first offset of an open transaction, even if it has no transaction itself.
+    pub is_unstable: bool,
     /// Whether retention, a deletion or compaction has removed it from the topic.
     pub is_removed: bool,
 }
@@ -56,6 +60,7 @@ impl Subject {
             id: None,
             deliver_at_ms: None,
             transaction: None,
+            is_unstable: false,
             is_removed: true,
         }
     }

@@ -204,11 +204,30 @@ fn blocker_can_be_redriven_while_its_dead_letter_is_in_the_outbox() {
 }
 
 #[test]
+fn due_retry_behind_a_leased_message_of_its_key_does_not_wait_for_a_worker() {
+    for stage in [Stage::Retrying(NOW_MS), Stage::Redriven] {
+        let mut story = share(Contract::PauseKey, stage);
+        story.evidence.inspection.blocker = Some(Blocker {
+            position: position(Offset(3)),
+            stage: Some(Stage::Leased {
+                attempt: 1,
+                since_ms: 900,
+                until_ms: 2_000,
+            }),
+            is_skippable: false,
+            is_in_outbox: false,
+        });
+        let verdict = story.expect(State::Blocked, &[]);
+        assert_eq!(verdict.blocked_by, Some(position(Offset(3))));
+    }
+}
+
+#[test]
 fn stalls_transactions_and_cutovers_block_a_message() {
     let mut story = unordered(Stage::Undelivered);
     story.evidence.inspection.stall = Some(Stall::DeadLetterRate);
     story.expect(State::Blocked, &[Remedy::DescribeGroup]);
-    story.subject.transaction = Some(Transaction::Undecided);
+    story.subject.is_unstable = true;
     story.expect(State::Blocked, &[Remedy::ListTransactions]);
 
     let mut story = consumer(None);

@@ -79,8 +79,12 @@ pub struct Group<'a> {
     #[cfg_attr(feature = "openapi", schema(required))]
     pub lag_ms: Option<u64>,
     /// An estimate of the records that workers could start now. In a share group, it excludes those that are leased, delayed
-    /// or behind their key. In a consumer group, it is the lag. Unavailable partitions count as zero.
+    /// or behind their key. In a consumer group, it is the lag up to the first open transaction. Unavailable partitions count as zero.
     pub ready_records: u64,
+    /// The rest of the lag that is not leased, by what it waits for. More workers do not help with these records.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub blocked: Vec<BlockedRecords>,
     /// Records per second by which the lag shrinks. Negative if it grows.
     #[cfg_attr(feature = "openapi", schema(required))]
     pub net_records_per_s: Option<f64>,
@@ -178,6 +182,20 @@ pub struct SharePartition {
     pub skipped: u64,
     pub expired: u64,
     pub redriven: u64,
+}
+
+/// The records of a group that wait for the same reason.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct BlockedRecords {
+    /// `paused_key`, `scheduled`, `transaction`, `queued`, or the name of a stall.
+    pub reason: String,
+    pub records: u64,
+    /// The reason in words.
+    pub cause: String,
+    /// Null if the wait is part of normal delivery.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub remedy: Option<String>,
 }
 
 /// An added partition that a consumer group gets once it has finished the source up to the cutover offset.

@@ -8,8 +8,10 @@ use corelog_engine::quota::TenantUsage;
 use corelog_engine::share::Stall;
 use corelog_engine::shell::ShellCommand;
 use corelog_engine::tenant::{Quota, Quotas};
+use corelog_engine::trace::Wait;
 
 use super::HttpResponse;
+use super::backlog::Backlog;
 use super::cluster_health::ClusterHealth;
 use crate::holds::release_command;
 use crate::text::counted;
@@ -29,8 +31,14 @@ const QUOTA_PERCENT_MIN: u64 = 90;
 /// For how many hours a loss is reported if a share group has continued past it. No command resolves such a loss.
 const PASSED_LOSS_HOURS: u64 = 24;
 
+/// The remedy for a lag that has messages for further workers.
+const ADD_WORKERS: &str = "start the missing consumers, or add more; delete an abandoned group";
+
+/// The remedy for one that has none.
+const SPEED_UP: &str = "the workers already hold every message that is ready; make them faster, or spread the messages of an ordered topic over more keys";
+
 /// The state of a group on one topic.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct GroupFigures<'a> {
     /// The tenant of both.
     pub tenant: &'a str,
@@ -42,10 +50,8 @@ pub struct GroupFigures<'a> {
     pub is_foreign: bool,
     /// The lag.
     pub records: u64,
-    /// Those of the records that wait for a redrive or a skip.
-    pub paused_records: u64,
-    /// Those of the records that wait for a retry or for their delivery time.
-    pub scheduled_records: u64,
+    /// What those wait for.
+    pub backlog: Backlog,
     /// The age of the oldest of all records.
     pub age_ms: Option<u64>,
     /// Records per second by which the lag shrinks.
@@ -66,6 +72,8 @@ pub struct GroupFigures<'a> {
     pub gaps: u64,
     /// The other keys and partitions that wait for a redrive or a skip.
     pub paused_keys: u64,
+    /// The keys that wait for an earlier partition.
+    pub held_keys: u64,
     /// The retained dead letters that have not been redriven, and that pause no key.
     pub dead_letters: u64,
     /// Why partitions deliver no new messages, without duplicates.
@@ -73,15 +81,16 @@ pub struct GroupFigures<'a> {
 }
 
 impl GroupFigures<'_> {
-    /// Describes a lag that is old, unless it shrinks or consists of messages that are meant to wait.
-    fn lag_problem(&self) -> Option<String> {
-        let waiting = self.paused_records.saturating_add(self.scheduled_records);
-        let backlog = self.records.saturating_sub(waiting);
-        let is_behind = match self.age_ms {
-            Some(age_ms) if age_ms < LAG_AGE_MS_MIN => false,
-            Some(_) if waiting == 0 => backlog > 0,
-            // The age may be that of a waiting message.
-            _ => backlog >= LAG_RECORDS_MIN,
+    /// The problem and the remedy of a lag that is old and does not shrink. Blocked messages are not part of it.
+    fn lag(&self) -> Option<(String, &'static str)> {
+        let Backlog { ready, leased, .. } = self.backlog;
+        let queued = self.backlog.waiting_for(Wait::Queued);
+        let has_obstacle = self.backlog.has_obstacle() || self.held_keys > 0;
+        let records_min = match self.age_ms {
+            Some(age_ms) if age_ms < LAG_AGE_MS_MIN => return None,
+            Some(_) if !has_obstacle => 1,
+            // The age may be that of a blocked message.
+            _ => LAG_RECORDS_MIN,
         };
         let trend = match self.net_rate {
             Some(rate) if rate > 0.0 => return None,
@@ -89,7 +98,23 @@ impl GroupFigures<'_> {
             Some(_) => ", and not catching up",
             None => "",
         };
-        is_behind.then(|| format!("{} behind{trend}", counted(backlog, "message")))
+        let waiting = ready.saturating_add(queued);
+        if waiting < records_min {
+            return None;
+        }
+        if has_obstacle {
+            // The queued messages may be behind the blocked ones, so only those that are ready call for workers.
+            let lacks_workers = ready >= records_min || (ready > 0 && leased == 0);
+            let problem = format!("{} ready for a worker{trend}", counted(ready, "message"));
+            return lacks_workers.then_some((problem, ADD_WORKERS));
+        }
+        let behind = counted(waiting.saturating_add(leased), "message");
+        let remedy = if ready == 0 && leased > 0 {
+            SPEED_UP
+        } else {
+            ADD_WORKERS
+        };
+        Some((format!("{behind} behind{trend}"), remedy))
     }
 
     /// The problem and the remedy of a loss that the group has not passed yet.
@@ -136,32 +161,23 @@ impl GroupFigures<'_> {
     }
 }
 
-/// The cause and the remedy of a stall, unless it ends by itself or is the consequence of another finding.
-fn describe_stall(stall: Stall) -> Option<(&'static str, &'static str)> {
-    Some(match stall {
-        Stall::FailedMessage | Stall::Gap | Stall::Draining | Stall::OrderChange => return None,
-        Stall::Paused => ("the group is paused", "run `corelog group resume`"),
-        Stall::Outage => (
-            "nearly all messages fail",
-            "fix the workers or what they call; delivery resumes automatically",
-        ),
-        Stall::DeadLetterRate => (
-            "a partition has reached corelog.dead_letter.max.per.minute",
-            "fix the workers; delivery resumes automatically",
-        ),
-        Stall::DeadLetterTopic => (
-            "the dead-letter topic does not accept messages",
-            "check that it exists and has a leader, and check the disk and the quotas stored_bytes and partitions",
-        ),
-        Stall::StateLimit => (
-            "too many messages or keys are waiting",
-            "resume paused keys, or raise share_bytes_per_core or the quota stored_bytes",
-        ),
-        Stall::Unreadable => (
-            "a partition or the group's state cannot be read",
-            "check `corelog cluster health` and the broker's log",
-        ),
-    })
+/// The problem and the remedy of a stall, unless it ends by itself or is the consequence of another finding.
+fn describe_stall(stall: Stall) -> Option<(String, &'static str)> {
+    let effect = match stall {
+        Stall::FailedMessage | Stall::Gap | Stall::Draining => return None,
+        Stall::Outage => "delivery has slowed down",
+        Stall::OrderChange => "the new order is not in effect",
+        Stall::Paused
+        | Stall::DeadLetterRate
+        | Stall::DeadLetterTopic
+        | Stall::StateLimit
+        | Stall::Unreadable => "delivery has stopped",
+    };
+    let wait = Wait::Stall(stall);
+    Some((
+        format!("{effect}, because {}", wait.cause()),
+        wait.remedy()?,
+    ))
 }
 
 fn finding(
@@ -245,16 +261,17 @@ impl Findings {
             }
         }
         if figures.paused_keys > 0 {
+            // Like the list of paused keys, this counts only the messages behind the dead-lettered ones.
+            let paused = figures.backlog.waiting_for(Wait::Paused);
             let problem = format!(
                 "{} after a failure, with at least {} waiting",
                 counted(figures.paused_keys, "paused key"),
-                counted(figures.paused_records, "message")
+                counted(paused.saturating_sub(figures.paused_keys), "message")
             );
-            let remedy = "fix the cause and run `corelog dlq redrive`, or give the message up with `corelog group skip`, which also works after its dead letter was deleted";
+            let remedy = Wait::Paused.remedy().unwrap_or_default();
             add(AttentionKind::PausedKeys, Warning, problem, remedy);
         }
-        for (cause, remedy) in figures.stalls.iter().copied().filter_map(describe_stall) {
-            let problem = format!("delivery has stopped, because {cause}");
+        for (problem, remedy) in figures.stalls.iter().copied().filter_map(describe_stall) {
             add(AttentionKind::Stall, Warning, problem, remedy);
         }
         if figures.dead_letters > 0 {
@@ -265,8 +282,7 @@ impl Findings {
             let remedy = "fix the cause and run `corelog dlq redrive`, or give them up with `corelog dlq discard`";
             add(AttentionKind::DeadLetters, Warning, problem, remedy);
         }
-        if let Some(problem) = figures.lag_problem() {
-            let remedy = "start the missing consumers, or add more; delete an abandoned group";
+        if let Some((problem, remedy)) = figures.lag() {
             add(AttentionKind::Lag, Warning, problem, remedy);
         }
     }
@@ -337,42 +353,108 @@ impl Findings {
 
 #[cfg(test)]
 mod tests {
+    use corelog_engine::share::ShareStatus;
+
     use super::*;
+
+    const OLD: Option<u64> = Some(LAG_AGE_MS_MIN);
 
     #[test]
     fn lag_is_reported_if_it_is_old_and_does_not_shrink() {
-        let old = Some(LAG_AGE_MS_MIN);
-        for (records, scheduled_records, age_ms, net_rate, expected) in [
-            (5, 0, old, None, Some("5 messages behind")),
+        for (records, age_ms, net_rate, expected) in [
+            (5, OLD, None, Some("5 messages behind")),
             (
                 1,
-                0,
-                old,
+                OLD,
                 Some(-1.0),
                 Some("1 message behind, and the lag is growing"),
             ),
             (
                 5,
-                0,
-                old,
+                OLD,
                 Some(0.0),
                 Some("5 messages behind, and not catching up"),
             ),
-            (5, 0, old, Some(1.0), None),
-            (50_000, 0, Some(LAG_AGE_MS_MIN - 1), Some(-1.0), None),
-            (5_003, 5_000, old, None, None),
-            (1_001, 1, old, None, Some("1000 messages behind")),
-            (5, 0, None, None, None),
+            (5, OLD, Some(1.0), None),
+            (50_000, Some(LAG_AGE_MS_MIN - 1), Some(-1.0), None),
+            (5, None, None, None),
         ] {
             let figures = GroupFigures {
-                records,
-                scheduled_records,
+                backlog: Backlog::of_consumers(records, 0),
                 age_ms,
                 net_rate,
                 ..GroupFigures::default()
             };
-            assert_eq!(figures.lag_problem().as_deref(), expected, "{figures:?}");
+            let problem = figures.lag().map(|(problem, _)| problem);
+            assert_eq!(problem.as_deref(), expected, "{figures:?}");
         }
+    }
+
+    /// The lag finding of a partition with 5,000 old messages that have been read, and 5,000 that have not.
+    fn lag_with(
+        change: impl FnOnce(&mut ShareStatus),
+        unstable: u64,
+    ) -> Option<(String, &'static str)> {
+        let mut status = ShareStatus {
+            unfinished: 5_000,
+            ..ShareStatus::default()
+        };
+        change(&mut status);
+        let figures = GroupFigures {
+            backlog: Backlog::of_share(&status, 5_000, unstable),
+            held_keys: status.held_keys,
+            age_ms: OLD,
+            ..GroupFigures::default()
+        };
+        figures.lag()
+    }
+
+    #[test]
+    fn blocked_messages_are_no_lag() {
+        let obstacles: [fn(&mut ShareStatus); 5] = [
+            |status| (status.paused_keys, status.paused_messages) = (1, 5_000),
+            |status| status.retrying = 1,
+            |status| status.delayed = 1,
+            |status| status.held_keys = 1,
+            |status| (status.retrying, status.leased, status.ready) = (1, 8, 2),
+        ];
+        for obstacle in obstacles {
+            assert_eq!(lag_with(obstacle, 0), None);
+        }
+        for stall in Stall::ALL
+            .into_iter()
+            .filter(|stall| Wait::of_new_messages(*stall).is_some())
+        {
+            let stop =
+                |status: &mut ShareStatus| (status.stall, status.retrying) = (Some(stall), 1);
+            assert_eq!(lag_with(stop, 0), None, "{stall:?}");
+        }
+        assert_eq!(
+            lag_with(|status| status.stall = Some(Stall::Paused), 0),
+            None
+        );
+        assert_eq!(lag_with(|status| status.unfinished = 0, 5_000), None);
+    }
+
+    #[test]
+    fn workers_are_advised_only_for_messages_that_they_could_start() {
+        assert_eq!(
+            lag_with(|status| (status.retrying, status.ready) = (1, 99), 0),
+            Some(("99 messages ready for a worker".into(), ADD_WORKERS))
+        );
+        assert_eq!(
+            lag_with(|status| status.leased = 1, 0),
+            Some(("10000 messages behind".into(), SPEED_UP))
+        );
+    }
+
+    #[test]
+    fn deferred_change_of_order_is_reported_with_a_remedy() {
+        let finding = describe_stall(Stall::OrderChange);
+        assert!(finding.is_some_and(|(problem, remedy)| {
+            problem.starts_with("the new order is not in effect")
+                && remedy.contains("corelog group paused")
+        }));
     }
 
     #[test]

@@ -23,12 +23,14 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     GroupDescription, GroupListing, Join, Joined, LeavingMember, MemberFence,
 };
-use corelog_engine::share::{ShareStatus, Stall};
+use corelog_engine::share::ShareStatus;
+use corelog_engine::trace::Wait;
 use corelog_wire::consumer_protocol::{
     Assignment, Assignor, Subscriber, decode_assignment, decode_subscription, decode_user_data,
     encode_assignment, encode_subscription,
 };
 
+use super::backlog::Backlog;
 use super::enums::ToApi;
 use super::fetch::member_fence;
 use super::limits::LEASE_MS_DEFAULT;
@@ -238,6 +240,8 @@ pub struct LogStats {
     pub deleted_voids: u64,
     /// The high watermark.
     pub high_watermark: Offset,
+    /// The first offset of an open transaction, unless the group is known to read past those.
+    pub open_transaction: Option<Offset>,
     /// Size of the retained log, in bytes.
     pub log_bytes: u64,
     /// Timestamp of the record at [`PartitionLag::cursor`], if it exists and is known.
@@ -306,28 +310,22 @@ impl PartitionLag {
         }
     }
 
-    /// The part of the lag that workers could start now.
-    pub fn ready_records(&self) -> u64 {
+    /// The lag by what its messages wait for. It is empty if the partition is unavailable.
+    pub fn backlog(&self) -> Backlog {
         let Ok(stats) = &self.stats else {
-            return 0;
+            return Backlog::default();
         };
-        let unread = stats.records_from(self.unread_from());
+        let unread = stats.offsets_from(self.unread_from());
+        // Only the members of a consumer group know their isolation level, but passing a transaction reveals it.
+        let unstable = match stats.open_transaction {
+            Some(first) if unread.contains(&first.get()) => unread.end - first.get(),
+            _ => 0,
+        };
+        let unread = unread.end - unread.start;
         match &self.share {
-            Some(share) if share.is_unread_ready => share.ready.saturating_add(unread),
-            Some(share) => share.ready,
-            None => unread,
+            Some(status) => Backlog::of_share(status, unread, unstable),
+            None => Backlog::of_consumers(unread, unstable),
         }
-    }
-
-    /// The part of the lag that waits for a redrive or a skip.
-    pub fn paused_records(&self) -> u64 {
-        let (Some(share), Ok(stats)) = (&self.share, &self.stats) else {
-            return 0;
-        };
-        if matches!(share.stall, Some(Stall::FailedMessage | Stall::Gap)) && share.paused_keys > 0 {
-            return self.records(stats);
-        }
-        share.paused_messages
     }
 
     /// Counts the messages that retention deleted before the group processed them.
@@ -345,7 +343,7 @@ impl PartitionLag {
 fn share_view(status: &ShareStatus, lag: &PartitionLag) -> api::SharePartition {
     api::SharePartition {
         shadow: lag.is_shadow,
-        ready: lag.ready_records(),
+        ready: lag.backlog().ready,
         leased: status.leased,
         retrying: status.retrying,
         delayed: status.delayed,
@@ -442,10 +440,11 @@ pub fn describe_group_response(
         })
     };
     let lag_records = total(|lag| lag.lag_records);
-    let paused = lags
-        .iter()
-        .map(PartitionLag::paused_records)
-        .fold(0, u64::saturating_add);
+    let mut backlog = Backlog::default();
+    for lag in lags {
+        backlog.add(&lag.backlog());
+    }
+    let paused = backlog.waiting_for(Wait::Paused);
     let oldest_ms = partitions
         .iter()
         .filter_map(|partition| partition.lag?.lag_ms)
@@ -464,10 +463,8 @@ pub fn describe_group_response(
         protocol: description.protocol.as_str().into(),
         members: members.collect(),
         lag_records,
-        ready_records: lags
-            .iter()
-            .map(PartitionLag::ready_records)
-            .fold(0, u64::saturating_add),
+        ready_records: backlog.ready,
+        blocked: backlog.blocked_view(),
         net_records_per_s,
         catch_up_ms: lag_records
             .and_then(|records| catch_up_ms(records, paused, net_records_per_s)),

@@ -28,6 +28,7 @@
 mod response;
 pub mod attention;
 pub mod authentication;
+pub mod backlog;
 mod body;
 pub mod cluster;
 pub mod cluster_health;

@@ -123,6 +123,7 @@ pub fn subject(message: Message) -> Subject {
         deliver_at_ms: deliver_at.and_then(headers::number),
         id: message.message_id,
         transaction: message.transaction.map(MessageTransaction::to_engine),
+        is_unstable: message.transaction == Some(MessageTransaction::Undecided),
         is_removed: false,
     }
 }

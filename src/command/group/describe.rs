@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use bytesize::ByteSize;
 use clap::Args;
-use corelog_api::groups::{Group, GroupType, PartitionLag, SharePartition, WithheldPartition};
+use corelog_api::groups::{
+    BlockedRecords, Group, GroupType, PartitionLag, SharePartition, WithheldPartition,
+};
 use corelog_api::share::Stall;
 use corelog_api::users::Role;
 use corelog_api::{Verbatim, operations};
@@ -93,6 +95,10 @@ fn format_description(group: &Group<'_>) -> String {
     if partitions.iter().any(|entry| entry.share.is_some()) {
         text += &format!("\n\n{}", share_table(partitions));
     }
+    if !group.blocked.is_empty() {
+        text.push('\n');
+        text.extend(group.blocked.iter().map(blocked_note));
+    }
     text.extend(shadow_notes(partitions));
     text.extend(partitions.iter().filter_map(share_wait_note));
     text.extend(
@@ -160,6 +166,16 @@ fn is_past_end(entry: &PartitionLag<'_>) -> bool {
         (Some(offset), Some(lag)) => offset > lag.high_watermark,
         _ => false,
     }
+}
+
+/// Says why a part of the lag is not ready for a worker.
+fn blocked_note(blocked: &BlockedRecords) -> String {
+    let records = counted(blocked.records, "record");
+    let mut text = format!("\n{records} waiting, because {}", escape(&blocked.cause));
+    if let Some(remedy) = &blocked.remedy {
+        text += &format!("; {}", escape(remedy));
+    }
+    text + "."
 }
 
 /// Names the topics of which the group receives no new messages.

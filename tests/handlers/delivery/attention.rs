@@ -96,6 +96,55 @@ fn failures_are_listed_until_their_remedy_is_applied() {
     wait_for_findings(&fixture, json!([["stall", "h"]]));
 }
 
+/// The reason and the count of each blocked part of the lag of the group `g`.
+#[track_caller]
+pub(super) fn wait_for_blocked(fixture: &Fixture, expected: Value) {
+    let parts = |group: &Value| {
+        let blocked = group["blocked"].as_array().unwrap().iter();
+        Value::from_iter(blocked.map(|part| json!([part["reason"], part["records"]])))
+    };
+    wait::for_state(
+        || fixture.get("/v1/groups/g"),
+        |group| parts(group) == expected,
+    );
+}
+
+#[test]
+fn messages_behind_a_retry_a_paused_key_or_a_paused_group_are_no_lag() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
+    let publish = |key: &str, count| {
+        let message =
+            json!({ "message_key": key, "payload": "x", "created_at_ms": minutes_ago(5) });
+        fixture.publish_json("t", json!(vec![message; count]));
+    };
+    publish("retried", 600);
+    publish("retried", 600);
+    let retry = json!({ "delay_ms": 600_000 });
+    fixture.settle("g", "nack", &fixture.lease("g", "t", 1), retry);
+    wait_for_blocked(&fixture, json!([["scheduled", 1], ["queued", 1_199]]));
+    assert_eq!(kinds(&fixture.get("/v1/attention")), json!([]));
+
+    publish("paused", 3);
+    fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "invalid");
+    wait_for_blocked(
+        &fixture,
+        json!([["paused_key", 3], ["scheduled", 1], ["queued", 1_199]]),
+    );
+    let list = fixture.get("/v1/attention");
+    assert_eq!(kinds(&list), json!([["paused_keys", "g"]]));
+    assert!(list.to_string().contains("2 messages waiting"), "{list}");
+
+    let pause = json!({ "settings": { "corelog.paused": "true" } });
+    fixture.call("PATCH", "/v1/groups/g/settings", &pause);
+    publish("healthy", 1);
+    wait_for_blocked(
+        &fixture,
+        json!([["paused_key", 3], ["scheduled", 1], ["paused", 1_200]]),
+    );
+    wait_for_findings(&fixture, json!([["paused_keys", "g"], ["stall", "g"]]));
+}
+
 #[test]
 fn old_lag_is_listed_and_then_its_expiry_and_its_loss() {
     let fixture = Fixture::standalone();

@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use corelog_harness::wait;
 use corelog_steps::delivery::growth::{await_held_keys, grow, keys_that_move_twice};
+use corelog_steps::delivery::transactions::begin;
 use corelog_steps::delivery::{LONG_LEASE_MS, receipts};
 use serde_json::{Value, json};
 
 use super::Fixture;
+use super::attention::wait_for_blocked;
 use crate::security::Setup;
 
 const HOUR_MS: u64 = 3_600_000;
@@ -126,7 +128,31 @@ fn trace_follows_a_message_under_every_contract() {
 }
 
 #[test]
-fn copies_and_dead_letters_outlive_the_topic() {
+fn plain_message_behind_an_open_transaction_is_blocked() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({}));
+    for (group, level) in [("g", "read_committed"), ("h", "read_uncommitted")] {
+        let settings = json!({ "settings": { "share.isolation.level": level } });
+        fixture.call("PATCH", &format!("/v1/groups/{group}/settings"), &settings);
+        assert!(fixture.poll(group, "t", 1).is_empty());
+    }
+    let end = begin(&fixture, "t", &[("a", "open")]);
+    fixture.publish("t", &[("b", "plain")]);
+    expect(&fixture, key("b"), &["g blocked; h unread"]);
+    wait_for_blocked(&fixture, json!([["transaction", 2]]));
+    assert!(
+        !fixture
+            .get("/v1/groups/h")
+            .to_string()
+            .contains("transaction")
+    );
+
+    end(true);
+    expect(&fixture, key("b"), &["g unread; h unread"]);
+}
+
+#[test]
+fn only_dead_letters_outlive_a_purge() {
     let fixture = Fixture::standalone();
     fixture.create_topic("t", 1, json!({}));
     fixture.publish_json(
@@ -147,17 +173,17 @@ fn copies_and_dead_letters_outlive_the_topic() {
     fixture.publish("t", &[("a", "4")]);
     let offsets = json!({ "offsets": [{ "partition": 0, "offset": 5 }] });
     fixture.post("/v1/topics/t/messages:delete", offsets);
-    // The deletion purges the delayed message and the last one, which no worker has received.
-    let traced = expect(&fixture, key("a"), &states[1..]);
+    let traced = expect(&fixture, key("a"), &states[2..]);
     assert!(traced.iter().all(|message| message["removed"] == true));
     expect(
         &fixture,
-        json!({ "message_id": leased[0]["message_id"] }),
-        &states[1..2],
+        json!({ "message_id": leased[1]["message_id"] }),
+        &states[2..],
     );
 
+    // The delayed message, the retry and the last one were unfinished.
     let group = fixture.get("/v1/groups/g");
-    assert_eq!(group["partitions"][0]["expired_records"], 2);
+    assert_eq!(group["partitions"][0]["expired_records"], 3);
     commit(&fixture, "c", 1);
     expect(
         &fixture,
@@ -241,8 +267,12 @@ fn copy_in_a_retry_log_counts_as_egress() {
     retry_later(&fixture, &fixture.lease("g", "t", 1));
     let states = ["g retrying(delivered, timeout)"];
     expect(&fixture, key("a"), &states);
-    let offsets = json!({ "offsets": [{ "partition": 0, "offset": 1 }] });
-    fixture.post("/v1/topics/t/messages:delete", offsets);
+    // Unlike a purge, retention leaves the group its copy.
+    let retention = json!({ "retention.ms": "10000", "corelog.retention.wait": "false" });
+    fixture.call("PATCH", "/v1/topics/t", &json!({ "settings": retention }));
+    fixture.cluster.clock.advance_until("the log is empty", || {
+        fixture.get("/v1/topics/t")["partition_states"][0]["log_start_offset"] == 1
+    });
 
     let counter = |name| fixture.broker().counter(name).unwrap();
     let before = counter("corelog_tenant_egress_bytes_total");

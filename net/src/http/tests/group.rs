@@ -194,6 +194,7 @@ fn lag(committed: Option<u64>, oldest_unread_ms: Option<u64>) -> PartitionLag {
             log_start_offset: Offset(100),
             deleted_voids: 0,
             high_watermark: Offset(200),
+            open_transaction: None,
             log_bytes: 5_000,
             oldest_unread_ms,
         }),

@@ -148,7 +148,7 @@ fn figures_of<'a>(service: &Service, series: &'a GroupMetrics) -> GroupFigures<'
         topic: &series.topic,
         is_foreign: series.tenant != service.principal().tenant,
         records: series.records,
-        paused_records: series.paused_records,
+        backlog: series.backlog.clone(),
         age_ms: series.age_ms,
         net_rate: series.net_rate,
         retention_percent: series.retention_percent,
@@ -160,7 +160,7 @@ fn figures_of<'a>(service: &Service, series: &'a GroupMetrics) -> GroupFigures<'
     };
     match &series.share {
         Some(share) => GroupFigures {
-            scheduled_records: share.scheduled,
+            held_keys: share.held_keys,
             passed_loss_age_ms: share
                 .passed_loss_at_ms
                 .map(|at_ms| clock::now().wall.0.saturating_sub(at_ms)),

@@ -16,6 +16,7 @@ use corelog_engine::fairness::SharedLimit;
 use corelog_engine::ids::{CoreIndex, Offset, PartitionId, TenantId, TopicId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{HeldData, PartitionDescription};
+use corelog_net::http::backlog::Backlog;
 use corelog_runtime::{clock, timeout};
 
 use super::exposition::Labels;
@@ -105,10 +106,8 @@ pub(super) struct GroupMetrics {
     pub group: String,
     pub topic: String,
     pub records: u64,
-    /// Those of the records that wait for a redrive or a skip.
-    pub paused_records: u64,
-    /// Those of the records that workers could start now.
-    pub ready_records: u64,
+    /// What those wait for.
+    pub backlog: Backlog,
     pub bytes: u64,
     pub age_ms: Option<u64>,
     /// Records per second by which the lag shrinks.
@@ -195,6 +194,7 @@ impl Series {
             let end = found.get(partition).map_or(0, |next| next.offset.get());
             let empty = end.min(unread.end).saturating_sub(unread.start);
             self.metrics.records = self.metrics.records.saturating_sub(empty);
+            self.metrics.backlog.remove_empty(empty);
         }
         if self.metrics.records == 0 {
             self.metrics.bytes = 0;
@@ -371,9 +371,7 @@ fn topic_series(lags: Lags, shares: &ShareStatuses, logs: &Logs) -> Vec<(TopicId
             for (id, lag) in lags {
                 let stats = lag.stats.ok()?;
                 metrics.records = metrics.records.saturating_add(lag.records(&stats));
-                metrics.paused_records =
-                    metrics.paused_records.saturating_add(lag.paused_records());
-                metrics.ready_records = metrics.ready_records.saturating_add(lag.ready_records());
+                metrics.backlog.add(&lag.backlog());
                 metrics.bytes = metrics.bytes.saturating_add(lag.bytes(&stats));
                 let expired = lag.expired_records(&stats);
                 metrics.expired_records = metrics.expired_records.saturating_add(expired);

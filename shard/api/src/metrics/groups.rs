@@ -4,6 +4,7 @@ use std::fmt;
 
 use corelog_engine::lag::catch_up_ms;
 use corelog_engine::share::{ShareStatus, Stall};
+use corelog_engine::trace::Wait;
 
 use super::Snapshot;
 use super::exposition::{Exposition, Labels};
@@ -44,10 +45,8 @@ pub(super) struct ShareMetrics {
     pub paused_keys: u64,
     /// Those of them that wait at a gap.
     pub gaps: u64,
-    held_keys: u64,
+    pub held_keys: u64,
     lane_bytes: u64,
-    /// The messages that wait for a retry or for their delivery time.
-    pub scheduled: u64,
     /// The dead letters that have not been redriven, including those that have since been deleted.
     pub unredriven: u64,
     pub skipped: u64,
@@ -71,7 +70,6 @@ impl ShareMetrics {
             gaps: sum(|status| status.gaps),
             held_keys: sum(|status| status.held_keys),
             lane_bytes: sum(|status| status.lane_bytes),
-            scheduled: sum(|status| status.retrying.saturating_add(status.delayed)),
             unredriven: sum(|status| status.totals.unredriven()),
             skipped: sum(|status| status.totals.skipped),
             passed_loss_at_ms: statuses
@@ -106,7 +104,7 @@ impl Snapshot {
         gauge(
             "corelog_group_ready_records",
             "Records that workers could start now, without those that are leased, delayed or behind their key",
-            |metrics| Some(metrics.ready_records),
+            |metrics| Some(metrics.backlog.ready),
         )?;
         gauge(
             "corelog_group_held_bytes",
@@ -127,8 +125,8 @@ impl Snapshot {
             "corelog_group_catch_up_seconds",
             "Time until the lag without paused keys is zero at the current net rate; absent unless it shrinks",
             |metrics| {
-                let time_ms =
-                    catch_up_ms(metrics.records, metrics.paused_records, metrics.net_rate);
+                let paused = metrics.backlog.waiting_for(Wait::Paused);
+                let time_ms = catch_up_ms(metrics.records, paused, metrics.net_rate);
                 Some(time_ms?.div_ceil(1_000))
             },
         )?;

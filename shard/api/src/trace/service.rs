@@ -154,6 +154,7 @@ impl Tracer<'_> {
 
         let mut verdicts = Vec::new();
         if !subjects.is_empty() {
+            self.mark_unstable(&mut subjects).await;
             self.add_consumer_groups(&mut groups, &subjects).await?;
             self.start_phase();
             let inspections = self.inspect(&groups, &subjects).await;
@@ -166,6 +167,22 @@ impl Tracer<'_> {
             groups: verdicts,
             notes: std::mem::take(&mut self.notes),
         })
+    }
+
+    /// A search labels only the records of transactions, but an open one also holds back the others that follow it.
+    async fn mark_unstable(&self, subjects: &mut [Subject]) {
+        let by_partition = |a: &Subject, b: &Subject| a.position.partition == b.position.partition;
+        let partitions = subjects.chunk_by(by_partition);
+        let ids = Vec::from_iter(partitions.map(|chunk| self.source(chunk[0].position.partition)));
+        let logs = self.service.partitions().describe(&ids).await;
+        // The search has already reported an unavailable partition.
+        for (chunk, log) in subjects.chunk_by_mut(by_partition).zip(logs) {
+            let open_from = log.ok().and_then(|log| log.last_stable_offset);
+            for subject in chunk {
+                subject.is_unstable |=
+                    open_from.is_some_and(|first| first <= subject.position.offset);
+            }
+        }
     }
 
     /// Asks all retry logs at once. Returns the result for each group and message.

@@ -439,6 +439,7 @@ fn state(secured: &Secured) -> Value {
                         "lag_bytes",
                         "ready",
                         "ready_records",
+                        "blocked",
                         "net_records_per_s",
                         "replicas",
                         "leader_epoch",

@@ -17,6 +17,15 @@ pub fn transact(
     records: &[(&str, &str)],
     committed: bool,
 ) {
+    begin(fixture, topic, records)(committed);
+}
+
+/// Like [`transact`], but leaves the transaction open. The result commits it, or aborts it if its argument is `false`.
+pub fn begin<D: Deployment>(
+    fixture: &Fixture<D>,
+    topic: &str,
+    records: &[(&str, &str)],
+) -> impl FnOnce(bool) + use<D> {
     let mut kafka = Connection::open(&fixture.cluster.addresses()[0]).unwrap();
     let request = message!(InitProducerIdRequest {
         transactional_id: Some(topic.into()),
@@ -59,15 +68,18 @@ pub fn transact(
             .error_code
             .is_none()
     });
-    let request = EndTxnRequest {
-        transactional_id: topic.into(),
-        producer_id,
-        producer_epoch,
-        committed,
-    };
-    wait::until("the transaction ends", || {
-        kafka.request(&request, 5).unwrap().error_code.is_none()
-    });
+    let id = topic.to_owned();
+    move |committed| {
+        let request = EndTxnRequest {
+            transactional_id: id.as_str().into(),
+            producer_id,
+            producer_epoch,
+            committed,
+        };
+        wait::until("the transaction ends", || {
+            kafka.request(&request, 5).unwrap().error_code.is_none()
+        });
+    }
 }
 
 /// Creates a topic whose visible values under `read_committed` are `b1`, `a2` and `d1`, at the offsets 1, 6 and 10.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use corelog_engine::group::GroupProgress;
 use corelog_engine::ids::{Offset, PartitionId, TopicId};
+use corelog_engine::metadata::Isolation;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupDescription, PartitionDescription};
 use corelog_engine::share::SubscriptionKind;
@@ -124,6 +125,8 @@ pub(crate) fn combine(
                     Some(status)
                 }
             };
+            let waits_for_transactions =
+                retry_log.is_none_or(|log| log.isolation == Isolation::ReadCommitted);
             let lag = PartitionLag {
                 topic: String::new(),
                 partition: id.partition.get(),
@@ -138,6 +141,7 @@ pub(crate) fn combine(
                     log_start_offset: log.log_start_offset,
                     deleted_voids: log.deleted_voids,
                     high_watermark: log.high_watermark,
+                    open_transaction: log.last_stable_offset.filter(|_| waits_for_transactions),
                     log_bytes: retained_bytes(&log),
                     oldest_unread_ms: None,
                 }),

@@ -52,6 +52,8 @@ pub type ShareStatuses = BTreeMap<PartitionId, RetryLogStatus>;
 pub struct RetryLogStatus {
     /// The kind of its subscription.
     pub kind: SubscriptionKind,
+    /// See [`Lag::isolation`].
+    pub isolation: Isolation,
     /// What its leader has reported.
     pub status: Result<ShareStatus, Rejection>,
 }
@@ -88,10 +90,20 @@ impl Lag<'_> {
             .share_groups()
             .call_each(logs.iter().map(|retry| (retry.log, DescribeShare)))
             .await;
+        let mut isolations = BTreeMap::new();
         logs.into_iter()
             .zip(statuses)
             .map(|(RetryLog { source, kind, .. }, status)| {
-                (source, RetryLogStatus { kind, status })
+                let of_topic = isolations.entry(source.topic);
+                let isolation = *of_topic.or_insert_with(|| self.isolation(group, source));
+                (
+                    source,
+                    RetryLogStatus {
+                        kind,
+                        isolation,
+                        status,
+                    },
+                )
             })
             .collect()
     }
