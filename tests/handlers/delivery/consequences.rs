@@ -63,7 +63,7 @@ fn group_is_not_deleted_while_an_http_worker_fetches() {
 }
 
 #[test]
-fn deletion_and_reset_name_the_work_that_they_would_discard() {
+fn deletion_reset_and_purge_name_the_work_that_they_would_discard() {
     let fixture = Fixture::standalone();
     let settings = json!({ "corelog.order": "key", "corelog.retry.backoff.ms": "300000" });
     fixture.create_topic("t", 1, settings);
@@ -94,6 +94,18 @@ fn deletion_and_reset_name_the_work_that_they_would_discard() {
     let to_latest = reset_consequences(&fixture, json!("latest"));
     assert_mentions(&to_latest, &work, &skips);
     assert_mentions(&to_latest, &["up to 3 messages"], &[]);
+
+    let purge = |offset: u64| {
+        let offsets = json!({ "offsets": [{ "partition": 0, "offset": offset }] });
+        fixture.post("/v1/topics/t/messages:preview-deletion", offsets)["warning"].take()
+    };
+    let purged = [
+        "retry or redrive of up to 1 message",
+        "up to 1 leased message",
+        "resumes up to 1 paused key",
+    ];
+    assert_mentions(&purge(5), &purged, &[]);
+    assert_mentions(&purge(2), &["up to 2 messages"], &purged);
 
     // The skip still holds after a reset that does not undo it.
     let reset = json!({ "topic": "t", "to": "latest" });

@@ -37,6 +37,23 @@ fn expect_dead_letter_and_retry(fixture: &Fixture, leased: &[Value]) {
     assert_eq!(expired_records(fixture), 0);
 }
 
+/// The same after a purge of both messages, which leaves nothing to retry.
+fn expect_dead_letter_without_retry(fixture: &Fixture, leased: &[Value]) {
+    fixture.nack("g", &leased[..1], "permanent", "");
+    fixture.nack("g", &leased[1..], "transient", "");
+    fixture.publish("t", &[("b", "later")]);
+    let later = fixture.lease("g", "t", 1);
+    assert_eq!(payloads(&later), ["later"]);
+    fixture.ack("g", &later);
+    wait::until("the dead letter is stored", || {
+        fixture.get("/v1/groups/g/dead-letters?topic=t")["dead_letters"][0]["payload"] == "dead"
+    });
+    assert_eq!(
+        fixture.get("/v1/groups/g")["partitions"][0]["share"]["retrying"],
+        0
+    );
+}
+
 #[test]
 fn message_that_is_deleted_during_its_lease_survives_a_restart() {
     let mut fixture = Fixture::standalone();
@@ -49,7 +66,7 @@ fn message_that_is_deleted_during_its_lease_survives_a_restart() {
     // An extension is committed after the copies.
     fixture.settle("g", "extend", &leased, json!({ "lease_ms": 600_000 }));
     fixture.restart();
-    expect_dead_letter_and_retry(&fixture, &leased);
+    expect_dead_letter_without_retry(&fixture, &leased);
 }
 
 /// Needs `CORELOG_LONG=1`: on an overloaded machine, an unplanned failover can precede the copies.
@@ -72,7 +89,7 @@ fn message_that_is_deleted_during_its_lease_survives_a_failover() {
     let address = wait::for_value("the leader", || leader(&addresses, "t", 0));
     let index = addresses.iter().position(|other| *other == address);
     fixture.cluster.brokers[index.unwrap()].kill9().unwrap();
-    expect_dead_letter_and_retry(&fixture, &leased);
+    expect_dead_letter_without_retry(&fixture, &leased);
 }
 
 #[test]
@@ -98,7 +115,7 @@ fn message_that_is_leased_before_a_restart_survives_a_later_deletion() {
     fixture.restart();
     wait_for_copies(&fixture, 2);
     delete_before(&fixture, 2);
-    expect_dead_letter_and_retry(&fixture, &leased);
+    expect_dead_letter_without_retry(&fixture, &leased);
 }
 
 #[test]

@@ -12,6 +12,7 @@ use corelog_engine::operation::ToLeader;
 use corelog_engine::partition::query::FindAppendedBefore;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{FindOffset, GroupListing, PartitionDescription};
+use corelog_engine::share::{ShareStatus, SubscriptionKind};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::deletion::{
     PreviewedChange, deletion_preview_response, validate_deletion_preview,
@@ -175,15 +176,22 @@ pub(crate) async fn preview_deletion(
         preview.ends_wait = matches!(wait, Wait::Ends);
         preview.waits = matches!(wait, Wait::Continues);
     }
+    let mut purged_work = String::new();
     if !prefixes.is_empty() && !extent.spares_unfinished() {
         let owner = service.viewing(Some(&tenant))?;
         add_groups(&owner, &name, &prefixes, &mut preview).await;
-        if matches!(extent, Extent::Topic) {
-            add_orphaned(&owner, id, &mut preview).await;
+        match extent {
+            Extent::Topic => add_orphaned(&owner, id, &mut preview).await,
+            Extent::Below(_) => {
+                for behind in preview.groups.iter().take(NAMED_GROUPS_MAX) {
+                    purged_work += &describe_purged_work(&owner, &behind.group, &prefixes).await;
+                }
+            }
+            Extent::All | Extent::Beyond { .. } => {}
         }
         add_dead_letters(&owner, &name, &mut preview).await;
     }
-    preview.warning = describe_loss(topic, &extent, &preview);
+    preview.warning = describe_loss(topic, &extent, &preview).map(|loss| loss + &purged_work);
     Ok(deletion_preview_response(&preview))
 }
 
@@ -248,6 +256,46 @@ fn describe_loss(topic: &str, extent: &Extent, preview: &DeletionPreview) -> Opt
         text += "; retention deletes whole segments, so a message stays until all of its segment is beyond the limit";
     }
     Some(text)
+}
+
+/// The clauses that say what a purge of `prefixes` does to the leases, retries and paused keys of a share group.
+async fn describe_purged_work(service: &Service, group: &str, prefixes: &Prefixes) -> String {
+    let logs = service
+        .lag()
+        .share_statuses(service.viewed_tenant_id(), group)
+        .await;
+    // A status does not say which messages it counts, so the number of purged offsets is the only other bound.
+    let count = |value: fn(&ShareStatus) -> u64| {
+        let sharing = logs
+            .iter()
+            .filter(|(_, log)| log.kind == SubscriptionKind::Share);
+        let counts = sharing.filter_map(|(id, log)| {
+            let status = log.status.as_ref().ok()?;
+            let end = prefixes.get(id)?.high_watermark;
+            Some(value(status).min(end.get().saturating_sub(status.start_offset.get())))
+        });
+        counts.fold(0, u64::saturating_add)
+    };
+    let mut text = String::new();
+    let retrying = count(|status| status.retrying);
+    if retrying > 0 {
+        let messages = counted(retrying, "message");
+        text +=
+            &format!("; group {group:.80} loses the pending retry or redrive of up to {messages}");
+    }
+    let leased = count(|status| status.leased);
+    if leased > 0 {
+        let messages = counted(leased, "leased message");
+        text += &format!("; group {group:.80} does not retry up to {messages} after a failure");
+    }
+    let paused = count(|status| status.paused_keys.saturating_sub(status.gaps));
+    if paused > 0 {
+        let keys = counted(paused, "paused key");
+        text += &format!(
+            "; group {group:.80} resumes up to {keys}, whose dead letters remain but can then be redriven only to a shadow group"
+        );
+    }
+    text
 }
 
 /// `None` if the change deletes nothing.
