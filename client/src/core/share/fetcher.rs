@@ -8,18 +8,20 @@
 //! 1. A fetch requests only the capacity that buffered messages and other fetches leave, plus the prefetch.
 //! 2. A response yields no more messages than requested, and only records that it leased.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use corelog_batch::{BatchError, batches, decompress, records, verify_stored_batch};
+use corelog_batch::{
+    BatchError, BatchHeader, Record, batches, decompress, records, verify_stored_batch,
+};
 use corelog_wire::{
-    AcquiredRecords, ErrorCode, START_TIMESTAMP_UNSET, ShareFetchPartitionData, ShareFetchRequest,
+    ErrorCode, START_TIMESTAMP_UNSET, ShareFetchPartitionData, ShareFetchRequest,
     ShareFetchResponse, ShareRequestPartition, ShareRequestTopic, Uuid, WireString,
 };
 
-use super::leases::Grant;
-use super::runs::{Lookahead, Runs, Undelivered};
-use super::{DeliveryId, Leases, Message, Nack, Settlement, ShareSettings, push_partition};
+use super::leases::Lease;
+use super::{Leases, Message, Nack, ShareSettings, push_partition};
 use crate::core::{Metadata, StartAt};
 
 /// How long a broker holds a probe.
@@ -38,12 +40,6 @@ pub(crate) struct PendingFetch {
     /// Zero for a probe.
     messages_max: usize,
     sent_at_ms: u64,
-}
-
-impl PendingFetch {
-    fn is_probe(&self) -> bool {
-        self.messages_max == 0
-    }
 }
 
 /// An error in a ShareFetch response.
@@ -74,18 +70,10 @@ pub(crate) struct Fetcher {
     next_broker: i32,
     /// The number of messages that the fetches in flight may return.
     requested: usize,
-    /// The messages that can be delivered now.
-    buffered: VecDeque<Undelivered>,
-    runs: Runs,
-    lookahead: Lookahead,
     /// Whether the latest messages came from an ordered topic.
     is_ordered: bool,
     /// The number of messages that may be leased beyond the caller's capacity.
-    prefetch: usize,
-    /// When [`Self::return_expired`] last gave back a message, unless one has been delivered since.
-    returned_at_ms: Option<u64>,
-    /// Before this time, no lease expires and no message has waited for too long.
-    next_expiry_ms: u64,
+    pub prefetch: usize,
 }
 
 impl Fetcher {
@@ -98,13 +86,8 @@ impl Fetcher {
             topic_names: BTreeMap::new(),
             next_broker: 0,
             requested: 0,
-            buffered: VecDeque::new(),
-            runs: Runs::default(),
-            lookahead: Lookahead::default(),
             is_ordered: false,
             prefetch: 0,
-            returned_at_ms: None,
-            next_expiry_ms: 0,
         }
     }
 
@@ -167,85 +150,18 @@ impl Fetcher {
             && current.all(|leader| leader.empty_at_ms.is_some_and(|sent_ms| sent_ms >= at_ms))
     }
 
-    /// Removes the next buffered message whose lease is still held.
-    pub fn next_message(&mut self, leases: &mut Leases, now_ms: u64) -> Option<Message> {
-        let next = std::iter::from_fn(|| self.buffered.pop_front())
-            .find(|next| leases.start(next.message.delivery, now_ms))?;
-        self.returned_at_ms = None;
-        Some(next.message)
-    }
-
-    pub fn has_buffered(&self) -> bool {
-        !self.buffered.is_empty()
-    }
-
     /// The number of ordered messages that are worth leasing in advance for one handler.
-    pub fn lookahead(&self) -> usize {
+    pub fn lookahead(&self, leases: &Leases) -> usize {
         if self.is_ordered {
-            self.lookahead.messages()
+            leases.lookahead.messages
         } else {
             0
         }
     }
 
-    pub fn set_prefetch(&mut self, messages: usize) {
-        self.prefetch = messages;
-    }
-
-    /// Queues the settlement of a delivered message, as [`Leases::settle`] does. An acknowledgment continues its run.
-    pub fn settle(
-        &mut self,
-        leases: &mut Leases,
-        id: DeliveryId,
-        settlement: Settlement,
-        now_ms: u64,
-        deadline_ms: u64,
-    ) {
-        let Some(started_at_ms) = leases.started_at_ms(id) else {
-            return;
-        };
-        let successors_max = self.settings.run_length_max.saturating_sub(1);
-        self.lookahead
-            .on_processed(now_ms.saturating_sub(started_at_ms), successors_max.into());
-        let is_ack = settlement.is_ok();
-        leases.settle(id, settlement, deadline_ms);
-        if is_ack {
-            self.buffered.extend(self.runs.advance(id, leases));
-        } else if self.runs.remove(id) {
-            self.lookahead.on_run_failed();
-        }
-    }
-
-    /// Gives back the messages that have waited for too long or cannot be delivered, and ends the expired leases.
-    pub fn expire(&mut self, leases: &mut Leases, now_ms: u64) {
-        // A worker calls this after every few messages, and may hold thousands.
-        if !leases.take_stopped() && now_ms < self.next_expiry_ms {
-            return;
-        }
-        self.buffered.retain(|buffered| {
-            if now_ms < buffered.return_at_ms {
-                return true;
-            }
-            let id = buffered.message.delivery;
-            // After a slow fetch, the lease is still valid on the broker, where its expiry would count as an attempt.
-            if leases.return_if_expired(id, now_ms) {
-                self.returned_at_ms = Some(now_ms);
-            } else {
-                leases.settle(id, Err(Nack::unprocessed()), 0);
-            }
-            false
-        });
-        leases.expire(now_ms);
-        self.runs.end_stopped(leases, now_ms);
-        let buffered = self.buffered.iter().map(|buffered| buffered.return_at_ms);
-        let times = buffered
-            .chain(self.runs.return_times_ms())
-            .chain(leases.deadlines_ms());
-        self.next_expiry_ms = times.min().unwrap_or(u64::MAX);
-    }
-
-    pub fn stall_reason(&self) -> Option<&'static str> {
-        self.returned_at_ms
+    pub fn stall_reason(&self, leases: &Leases) -> Option<&'static str> {
+        leases
+            .late_at_ms
             .is_some_and(|at_ms| !self.is_empty_since(at_ms))
             .then_some("leases expired before their messages were delivered; raise lease_ms")
     }
@@ -253,13 +169,14 @@ impl Fetcher {
     /// Returns a request for a caller that can start `capacity` messages. Call until it returns `None`.
     pub fn next_request(
         &mut self,
+        leases: &Leases,
         capacity: usize,
         now_ms: u64,
         mut is_ready: impl FnMut(i32) -> bool,
     ) -> Option<(PendingFetch, ShareFetchRequest)> {
         let free = capacity
             .min(MESSAGES_MAX)
-            .saturating_sub(self.requested + self.buffered.len());
+            .saturating_sub(self.requested + leases.buffered());
         let mut leaders = self
             .leaders
             .range(self.next_broker..)
@@ -277,7 +194,7 @@ impl Fetcher {
         })?;
         let leader = self.leaders.get_mut(&broker)?;
         let probe = !leader.has_messages;
-        let prefetch = self.prefetch.saturating_sub(self.runs.count());
+        let prefetch = self.prefetch.saturating_sub(leases.waiting);
         let messages_max = if probe {
             0
         } else {
@@ -286,10 +203,10 @@ impl Fetcher {
         leader.requests_in_flight += 1;
         self.requested += messages_max;
         debug_assert!(
-            probe || self.requested + self.buffered.len() <= capacity.saturating_add(prefetch),
+            probe || self.requested + leases.buffered() <= capacity.saturating_add(prefetch),
             "invariant 1: {} messages are requested and {} buffered, for a capacity of {capacity}",
             self.requested,
-            self.buffered.len()
+            leases.buffered()
         );
         if !probe {
             self.next_broker = broker.wrapping_add(1);
@@ -306,7 +223,7 @@ impl Fetcher {
             lease_ms: settings
                 .lease_ms
                 .map_or(0, |lease_ms| lease_ms.try_into().unwrap_or(i32::MAX)),
-            max_run_length: self.lookahead() as i32 + 1,
+            max_run_length: self.lookahead(leases) as i32 + 1,
             use_receipts: !probe,
             probe,
             start_timestamp: match settings.start {
@@ -317,14 +234,12 @@ impl Fetcher {
             },
             ..ShareFetchRequest::default()
         };
-        Some((
-            PendingFetch {
-                broker,
-                messages_max,
-                sent_at_ms: now_ms,
-            },
-            request,
-        ))
+        let pending = PendingFetch {
+            broker,
+            messages_max,
+            sent_at_ms: now_ms,
+        };
+        Some((pending, request))
     }
 
     /// Applies a response, or `None` after a disconnect, and returns its most severe error. A broker
@@ -338,8 +253,7 @@ impl Fetcher {
         retry_at_ms: u64,
     ) -> Option<FetchFailure> {
         self.requested -= pending.messages_max;
-        self.next_expiry_ms = 0;
-        let buffered_before = self.buffered.len();
+        let buffered_before = leases.buffered();
         let response = response.unwrap_or_else(|| ShareFetchResponse {
             error_code: ErrorCode::NETWORK_EXCEPTION,
             ..ShareFetchResponse::default()
@@ -350,8 +264,12 @@ impl Fetcher {
             code: response.error_code,
             message: response.error_message,
         });
+        let is_probe = pending.messages_max == 0;
         let mut has_messages = false;
         let mut remaining = pending.messages_max;
+        let lease_ms: u32 = response.acquisition_lock_timeout_ms.try_into().unwrap_or(0);
+        let return_at_ms = (now_ms + UNDELIVERED_MS_MAX.min((lease_ms / 3).into()))
+            .min(pending.sent_at_ms + u64::from(lease_ms));
         for topic in response.responses {
             let Some(name) = self.topic_names.get(&topic.topic_id).cloned() else {
                 continue;
@@ -359,16 +277,18 @@ impl Fetcher {
             for data in topic.partitions {
                 if data.error_code.is_none() {
                     // A probe lists only the partitions that have messages.
-                    has_messages |= pending.is_probe() || !data.acquired_records.is_empty();
-                    let grant = Grant {
+                    has_messages |= is_probe || !data.acquired_records.is_empty();
+                    let lease = Lease {
                         topic: name.clone(),
                         topic_id: topic.topic_id,
                         partition: data.partition_index,
-                        receipt: data.receipt.clone(),
-                        lease_ms: response.acquisition_lock_timeout_ms.try_into().unwrap_or(0),
+                        // A slice would keep the whole response in memory.
+                        receipt: Bytes::copy_from_slice(&data.receipt),
+                        lease_ms,
                         since_ms: pending.sent_at_ms,
+                        return_at_ms,
                     };
-                    remaining -= self.accept(&grant, &data, remaining, leases, now_ms);
+                    remaining -= self.accept(lease, &data, remaining, leases);
                 } else if failure
                     .as_ref()
                     .is_none_or(|failure| failure.code.is_retriable())
@@ -385,7 +305,7 @@ impl Fetcher {
             }
         }
         debug_assert!(
-            self.buffered.len() <= buffered_before + pending.messages_max,
+            leases.buffered() <= buffered_before + pending.messages_max,
             "invariant 2: a response yielded more than {} messages",
             pending.messages_max
         );
@@ -395,7 +315,7 @@ impl Fetcher {
             leader.empty_at_ms = None;
             if !has_messages && failure.is_some() {
                 leader.retry_at_ms = retry_at_ms;
-            } else if !has_messages && pending.is_probe() && response.throttle_time_ms <= 0 {
+            } else if !has_messages && is_probe && response.throttle_time_ms <= 0 {
                 leader.empty_at_ms = Some(pending.sent_at_ms);
                 leader.retry_at_ms = pending.sent_at_ms + EMPTY_PROBE_INTERVAL_MS;
             }
@@ -403,61 +323,67 @@ impl Fetcher {
         failure
     }
 
-    /// Takes up to `limit` leases of a partition and returns their number. An unreadable record counts
+    /// Takes up to `limit` leased offsets of a partition and returns their number. An unreadable record counts
     /// as a failed attempt, so that it is eventually dead-lettered with the cause.
     fn accept(
         &mut self,
-        grant: &Grant,
+        lease: Lease,
         data: &ShareFetchPartitionData,
         limit: usize,
         leases: &mut Leases,
-        now_ms: u64,
     ) -> usize {
-        let ranges = data.acquired_records.iter();
-        let offsets = ranges.flat_map(|range| {
+        let offsets = data.acquired_records.iter().flat_map(|range| {
             (range.first_offset..=range.last_offset).map(move |offset| (offset, range))
         });
-        let mut unread: BTreeMap<_, _> = offsets.take(limit).collect();
-        let count = unread.len();
-        if count == 0 {
+        let mut offsets = Vec::from_iter(offsets.take(limit));
+        offsets.sort_by_key(|(offset, _)| *offset);
+        offsets.dedup_by_key(|(offset, _)| *offset);
+        let count @ 1.. = offsets.len() else {
             return 0;
-        }
-        let mut messages = Vec::new();
-        let result = self.read_records(grant, data, &mut unread, &mut messages, leases);
+        };
         self.is_ordered = data.order != ShareFetchPartitionData::UNORDERED;
-        let lease_ms = u64::from(grant.lease_ms);
-        let return_at_ms =
-            (now_ms + UNDELIVERED_MS_MAX.min(lease_ms / 3)).min(grant.since_ms + lease_ms);
-        let first_unread = unread.keys().next().copied();
-        // The first delivery of each run.
-        let mut firsts: BTreeMap<Bytes, DeliveryId> = BTreeMap::new();
-        for message in messages {
-            let id = message.delivery;
-            let offset = message.offset;
-            // An unreadable record may be the predecessor of any later one.
-            if self.is_ordered && first_unread.is_some_and(|unread| unread < offset) {
-                leases.insert(id, grant, offset, None);
-                leases.settle(id, Err(Nack::unprocessed()), 0);
-                continue;
+        let lease = Arc::new(lease);
+        let ids = leases.open(&lease, &offsets);
+        let mut unread = offsets.into_iter().zip(ids).peekable();
+        let mut has_gap = false;
+        // The last delivery of each run.
+        let mut lasts = HashMap::with_capacity(if self.is_ordered { count } else { 0 });
+        let result = self.read_records(data, |header, record| {
+            let offset = record.offset(header);
+            while let Some((_, id)) = unread.next_if(|((next, _), _)| *next < offset) {
+                leases.settle(id, Err(Nack::gap()), 0);
+                has_gap = self.is_ordered;
             }
-            let key = match data.order {
-                ShareFetchPartitionData::UNORDERED => None,
-                ShareFetchPartitionData::KEY_ORDER => message.key.clone(),
-                _ => Some(Bytes::new()),
-            };
-            let first = key.map_or(id, |key| *firsts.entry(key).or_insert(id));
-            let undelivered = Undelivered {
-                message,
-                return_at_ms,
-            };
-            if first == id {
-                leases.insert(id, grant, offset, None);
-                self.buffered.push_back(undelivered);
-            } else {
-                self.runs.push(first, grant, undelivered);
+            match unread.next_if(|((next, _), _)| *next == offset) {
+                None => {}
+                // The missing record may be the predecessor of any later one.
+                Some((_, id)) if has_gap => leases.settle(id, Err(Nack::unprocessed()), 0),
+                Some(((_, range), delivery)) => {
+                    let key = match data.order {
+                        ShareFetchPartitionData::UNORDERED => None,
+                        ShareFetchPartitionData::KEY_ORDER => record.key.clone(),
+                        _ => Some(Bytes::new()),
+                    };
+                    let message = Message {
+                        topic: lease.topic.clone(),
+                        partition: lease.partition,
+                        offset,
+                        timestamp_ms: record.timestamp_ms(header),
+                        key: record.key,
+                        value: record.value,
+                        headers: record.headers,
+                        attempt: range.delivery_count.max(1).unsigned_abs().into(),
+                        first_seen_ms: range.first_seen_ms,
+                        is_isolated: data.is_isolated,
+                        topic_id: lease.topic_id,
+                        delivery,
+                    };
+                    leases.offer(message, key.and_then(|key| lasts.insert(key, delivery)));
+                }
             }
-        }
-        for offset in unread.into_keys() {
+            unread.peek().is_some()
+        });
+        for ((offset, _), id) in unread {
             let nack = match &result {
                 Ok(end_offset) if offset < *end_offset => Nack::gap(),
                 Ok(_) => Nack::transient("the fetch response did not contain the leased record"),
@@ -465,21 +391,16 @@ impl Fetcher {
                     Nack::transient(format!("the client failed to decode the batch: {error}"))
                 }
             };
-            let id = leases.new_id();
-            leases.insert(id, grant, offset, None);
             leases.settle(id, Err(nack), 0);
         }
         count
     }
 
-    /// Appends the leased records to `messages`. Returns the offset after the last batch that was read.
+    /// Visits records until `visit` returns `false`. Returns the offset after the last batch that was read.
     fn read_records(
         &self,
-        grant: &Grant,
         data: &ShareFetchPartitionData,
-        unread: &mut BTreeMap<i64, &AcquiredRecords>,
-        messages: &mut Vec<Message>,
-        leases: &mut Leases,
+        mut visit: impl FnMut(&BatchHeader, Record) -> bool,
     ) -> Result<i64, BatchError> {
         let mut end_offset = 0;
         for batch in batches(data.records.to_bytes()) {
@@ -489,30 +410,10 @@ impl Fetcher {
             if header.attributes.is_control() {
                 continue;
             }
-            for record in records(
-                &header,
-                decompress(&batch, self.settings.decompressed_bytes_max)?,
-            ) {
-                if unread.is_empty() {
+            let body = decompress(&batch, self.settings.decompressed_bytes_max)?;
+            for record in records(&header, body) {
+                if !visit(&header, record?) {
                     return Ok(end_offset);
-                }
-                let record = record?;
-                let offset = record.offset(&header);
-                if let Some(range) = unread.remove(&offset) {
-                    messages.push(Message {
-                        topic: grant.topic.clone(),
-                        partition: grant.partition,
-                        offset,
-                        timestamp_ms: record.timestamp_ms(&header),
-                        key: record.key,
-                        value: record.value,
-                        headers: record.headers,
-                        attempt: range.delivery_count.max(1).unsigned_abs().into(),
-                        first_seen_ms: range.first_seen_ms,
-                        is_isolated: data.is_isolated,
-                        topic_id: grant.topic_id,
-                        delivery: leases.new_id(),
-                    });
                 }
             }
         }

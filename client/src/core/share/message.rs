@@ -1,20 +1,18 @@
-//! Leased messages and negative acknowledgments.
+//! Leased messages and the outcomes of their deliveries.
 
 use std::borrow::Cow;
 use std::error::Error;
+use std::fmt;
 
 use bytes::Bytes;
 use corelog_batch::{RecordHeaders, headers};
-use corelog_wire::{AcknowledgementBatch, Uuid, WireString};
+use corelog_wire::{AcknowledgementBatch, ErrorCode, Uuid, WireString};
 
+use super::DeliveryId;
 use crate::core::{PayloadError, StoredPayload};
 
 /// The longest error text that a broker accepts.
 const ERROR_BYTES_MAX: usize = 1_024;
-
-/// Identifies one delivery of a message. Ids ascend in the order of arrival.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct DeliveryId(pub u64);
 
 /// A message that is leased to a share consumer.
 #[derive(Clone, Debug)]
@@ -188,4 +186,61 @@ impl<E: Error + 'static> From<E> for Nack {
             Self::transient(error.to_string())
         }
     }
+}
+
+/// A lease that ended without a confirmed settlement. The message may be delivered again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LostLease {
+    /// The topic.
+    pub topic: WireString,
+    /// The partition.
+    pub partition: i32,
+    /// The offset.
+    pub offset: i64,
+    /// How the lease ended.
+    pub reason: LossReason,
+}
+
+/// How a lease was lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LossReason {
+    /// The lease was not settled or extended in time.
+    Expired,
+    /// The lease had already ended on the broker.
+    Stale,
+    /// The broker rejected the settlement or extension for another reason.
+    Rejected(ErrorCode),
+    /// No broker confirmed the settlement, which may have been applied.
+    Unconfirmed,
+}
+
+impl fmt::Display for LostLease {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{}/{} offset {}: ",
+            self.topic, self.partition, self.offset
+        )?;
+        match self.reason {
+            LossReason::Expired => f.write_str("the lease expired"),
+            LossReason::Stale => f.write_str("the lease has ended"),
+            LossReason::Rejected(code) => {
+                write!(f, "the broker rejected the settlement with {code}")
+            }
+            LossReason::Unconfirmed => f.write_str("no broker confirmed the settlement"),
+        }?;
+        f.write_str("; the message may be delivered again")
+    }
+}
+
+/// The number of deliveries by outcome.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ShareCounts {
+    /// Confirmed acknowledgments.
+    pub acked: u64,
+    /// Confirmed transient and permanent failures.
+    pub nacked: u64,
+    /// Lost leases.
+    pub lost: u64,
 }

@@ -6,18 +6,18 @@
 mod fetcher;
 mod leases;
 mod message;
-mod runs;
 #[cfg(test)]
 mod tests;
 
 use corelog_wire::{ShareRequestPartition, ShareRequestTopic, Uuid, WireString};
 
 pub(crate) use self::fetcher::{Fetcher, PROBE_WAIT_MS, PendingFetch};
-pub(crate) use self::leases::{Leases, PendingSettlements, Settlement};
-pub use self::leases::{LossReason, LostLease, ShareCounts};
-pub(crate) use self::message::DeliveryId;
-pub use self::message::{Message, MessageVersion, Nack};
+pub(crate) use self::leases::{DeliveryId, Leases, PendingSettlements};
+pub use self::message::{LossReason, LostLease, Message, MessageVersion, Nack, ShareCounts};
 use super::StartAt;
+
+/// An acknowledgment or a negative acknowledgment.
+pub(crate) type Settlement = Result<(), Nack>;
 
 /// Settings of a share consumer. Retry limits and ordering are settings of the topic and the group.
 #[derive(Clone, Debug, PartialEq, Eq)]

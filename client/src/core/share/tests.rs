@@ -58,13 +58,14 @@ impl Consumer {
             }],
             ..Default::default()
         });
+        let leases = Leases::new(0, 4_096);
         let mut fetcher = Fetcher::new(ShareSettings::new("g", &["t"]));
         fetcher.on_metadata(&metadata);
-        let probes = [(); 2].map(|()| fetcher.next_request(1, 0, |_| true).unwrap());
+        let probes = [(); 2].map(|()| fetcher.next_request(&leases, 1, 0, |_| true).unwrap());
         let mut consumer = Self {
             metadata,
             fetcher,
-            leases: Leases::new(0),
+            leases,
             received_at_ms: 0,
             order: ShareFetchPartitionData::UNORDERED,
         };
@@ -113,14 +114,13 @@ impl Consumer {
 
     /// The messages that the application receives at this time.
     fn take(&mut self, now_ms: u64) -> Vec<Message> {
-        self.fetcher.expire(&mut self.leases, now_ms);
-        std::iter::from_fn(|| self.fetcher.next_message(&mut self.leases, now_ms)).collect()
+        self.leases.review(now_ms);
+        std::iter::from_fn(|| self.leases.next_message(now_ms)).collect()
     }
 
     /// Settles a message, and returns those that the application receives next.
     fn settle(&mut self, message: &Message, settlement: Settlement, now_ms: u64) -> Vec<Message> {
-        self.fetcher
-            .settle(&mut self.leases, message.delivery, settlement, now_ms, 0);
+        self.leases.finish(message.delivery, settlement, now_ms, 0);
         self.take(now_ms)
     }
 
@@ -140,7 +140,10 @@ impl Consumer {
     }
 
     fn lease(&mut self, ranges: &[(i64, i64)], batch: Vec<u8>) -> Vec<Message> {
-        let (pending, _) = self.fetcher.next_request(5, 0, |_| true).unwrap();
+        let (pending, _) = self
+            .fetcher
+            .next_request(&self.leases, 5, 0, |_| true)
+            .unwrap();
         self.respond(pending, ranges, batch)
     }
 
@@ -200,7 +203,10 @@ impl Consumer {
 fn leaders_share_the_capacity_in_rotation() {
     let mut consumer = Consumer::new();
     let mut next = |capacity| {
-        let (pending, request) = consumer.fetcher.next_request(capacity, 0, |_| true)?;
+        let (pending, request) =
+            consumer
+                .fetcher
+                .next_request(&consumer.leases, capacity, 0, |_| true)?;
         Some((pending.broker, request.max_records, request.max_wait_ms))
     };
     assert_eq!(
@@ -231,27 +237,98 @@ fn one_stale_lease_does_not_fail_its_range() {
         consumer.complete(pending, &[STALE]),
         [(4, LossReason::Unconfirmed)]
     );
-    assert_eq!(consumer.leases.counts().acked, 1);
+    assert_eq!(consumer.leases.counts.acked, 1);
 }
 
 #[test]
 fn extension_is_timed_from_its_request_and_confirms_no_settlement() {
     let mut consumer = Consumer::new();
     let messages = consumer.lease(&[(0, 1)], batch());
-    consumer.leases.extend_due(299);
+    consumer.leases.is_auto_extended = true;
+    consumer.leases.review(299);
     assert!(!consumer.leases.has_requests());
-    consumer.leases.extend_due(300);
+    consumer.leases.review(300);
     let pending = consumer.send(300, &[(0, 1, 4)]);
     consumer.leases.settle(messages[0].delivery, Ok(()), 5_000);
     consumer.complete(pending, &[OK]);
-    consumer.leases.expire(1_199);
+    consumer.leases.is_auto_extended = false;
+    consumer.leases.review(1_199);
     assert_eq!(consumer.leases.count(), 2);
-    consumer.leases.expire(1_200);
+    consumer.leases.review(1_200);
     let pending = consumer.send(1_200, &[(0, 0, 1)]);
     assert_eq!(
         consumer.complete(pending, &[OK]),
         [(1, LossReason::Expired)]
     );
+}
+
+#[test]
+fn partial_extension_leaves_the_other_messages_their_deadline() {
+    let mut consumer = Consumer::new();
+    let messages = consumer.lease(&[(0, 2)], batch());
+    consumer.leases.extend(messages[1].delivery);
+    let pending = consumer.send(100, &[(1, 1, 4)]);
+    consumer.complete(pending, &[OK]);
+    for (now_ms, expected) in [
+        (899, vec![]),
+        (900, vec![0, 2]),
+        (999, vec![]),
+        (1_000, vec![1]),
+    ] {
+        consumer.leases.review(now_ms);
+        let lost = consumer.leases.take_lost();
+        assert_eq!(
+            Vec::from_iter(lost.iter().map(|lost| lost.offset)),
+            expected
+        );
+    }
+    assert_eq!(consumer.leases.wake_at_ms(1_000), u64::MAX);
+}
+
+#[test]
+fn message_of_an_earlier_delivery_does_not_settle_a_later_one() {
+    let mut consumer = Consumer::new();
+    let first = consumer.lease(&[(0, 0)], batch()).remove(0);
+    consumer.settle(&first, Ok(()), 0);
+    let pending = consumer.send(0, &[(0, 0, 1)]);
+    consumer.complete(pending, &[OK]);
+    assert_eq!(offsets(&consumer.lease(&[(1, 1)], batch())), [1]);
+    consumer.settle(&first, Ok(()), 0);
+    assert!(!consumer.leases.has_requests());
+}
+
+#[test]
+fn full_request_leaves_the_rest_of_a_run_until_it_is_confirmed() {
+    let mut consumer = Consumer::new();
+    consumer.order = ShareFetchPartitionData::PARTITION_ORDER;
+    let mut builder = BatchBuilder::new(BatchOptions::default());
+    for _ in 0..5_000 {
+        builder.append(1, None, None, &[]).unwrap();
+    }
+    let request = consumer
+        .fetcher
+        .next_request(&consumer.leases, 5_000, 0, |_| true);
+    let batch = builder.build().unwrap().to_vec();
+    let mut messages = consumer.respond(request.unwrap().0, &[(0, 4_999)], batch);
+    while let Some(message) = messages.pop() {
+        messages = consumer.settle(&message, Ok(()), 0);
+    }
+    let pending = consumer.send(0, &[(0, 4_095, 1)]);
+    assert!(!consumer.has_request());
+    consumer.complete(pending, &[OK]);
+    consumer.send(0, &[(4_096, 4_999, 1)]);
+}
+
+#[test]
+fn settlement_that_replaces_a_queued_extension_waits_for_its_predecessor() {
+    let (mut consumer, first) = Consumer::with_run();
+    let second = consumer.settle(&first, Ok(()), 0).remove(0);
+    let pending = consumer.send(0, &[(0, 0, 1)]);
+    consumer.leases.extend(second.delivery);
+    consumer.settle(&second, Ok(()), 0);
+    assert!(!consumer.has_request());
+    consumer.complete(pending, &[OK]);
+    consumer.send(0, &[(1, 1, 1)]);
 }
 
 #[test]
@@ -261,17 +338,20 @@ fn messages_of_a_fetch_that_outlasts_their_lease_are_returned() {
     assert!(consumer.lease(&[(0, 1)], batch()).is_empty());
     let pending = consumer.send(1_000, &[(0, 1, 2)]);
     assert_eq!(consumer.complete(pending, &[OK]), []);
-    assert_eq!(consumer.leases.counts(), Default::default());
-    assert!(consumer.fetcher.stall_reason().is_some());
+    assert_eq!(consumer.leases.counts, Default::default());
+    assert!(consumer.fetcher.stall_reason(&consumer.leases).is_some());
 
     // Another consumer has taken the messages.
-    while let Some((pending, _)) = consumer.fetcher.next_request(5, 2_000, |_| true) {
+    while let Some((pending, _)) = consumer
+        .fetcher
+        .next_request(&consumer.leases, 5, 2_000, |_| true)
+    {
         let empty = Some(ShareFetchResponse::default());
         consumer
             .fetcher
             .on_response(pending, empty, &mut consumer.leases, 2_000, 0);
     }
-    assert_eq!(consumer.fetcher.stall_reason(), None);
+    assert_eq!(consumer.fetcher.stall_reason(&consumer.leases), None);
 }
 
 #[test]
@@ -347,7 +427,10 @@ fn runs_are_as_long_as_the_handler_is_fast() {
     for (duration_ms, expected) in [(0, 9), (100, 3), (251, 1)] {
         let (mut consumer, first) = Consumer::with_run();
         consumer.settle(&first, Ok(()), duration_ms);
-        let (_, request) = consumer.fetcher.next_request(5, 0, |_| true).unwrap();
+        let (_, request) = consumer
+            .fetcher
+            .next_request(&consumer.leases, 5, 0, |_| true)
+            .unwrap();
         assert_eq!(request.max_run_length, expected);
     }
 }

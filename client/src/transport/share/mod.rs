@@ -6,6 +6,7 @@
 //! 2. [`ShareConsumer::step`] is the only place that waits, and it waits for all connections and lease
 //!    deadlines together.
 
+mod handlers;
 mod lookup;
 mod membership;
 mod payloads;
@@ -118,8 +119,8 @@ impl<R: Runtime> ShareConsumer<R> {
         Self {
             queue: PayloadQueue::new(client.payloads()),
             client,
+            leases: Leases::new(random(), settings.run_length_max),
             fetcher: Fetcher::new(settings),
-            leases: Leases::new(random()),
             fetches: LeaderConnections::new(),
             settlements: LeaderConnections::new(),
             refresh: MetadataRefresh::new(),
@@ -200,7 +201,7 @@ impl<R: Runtime> ShareConsumer<R> {
 
     /// The outcomes of all deliveries so far.
     pub fn counts(&self) -> ShareCounts {
-        self.leases.counts()
+        self.leases.counts
     }
 
     /// Describes an error that the consumer is retrying, such as an unreachable broker or object store.
@@ -213,7 +214,7 @@ impl<R: Runtime> ShareConsumer<R> {
             .or(lasting.map(|error| &error.reason))
             .or(self.queue.stall_reason())
             .map(String::as_str)
-            .or(self.fetcher.stall_reason())
+            .or(self.fetcher.stall_reason(&self.leases))
     }
 
     fn now_ms(&self) -> u64 {
@@ -225,10 +226,9 @@ impl<R: Runtime> ShareConsumer<R> {
     }
 
     fn settle(&mut self, id: DeliveryId, settlement: Settlement) {
-        let deadline_ms = self.after_ms(self.client.settings.request_timeout_ms);
-        let now_ms = self.now_ms();
-        self.fetcher
-            .settle(&mut self.leases, id, settlement, now_ms, deadline_ms);
+        let timeout_ms = self.client.settings.request_timeout_ms;
+        self.leases
+            .finish(id, settlement, self.now_ms(), timeout_ms);
     }
 
     async fn shut_down(&mut self) -> Result<(), ClientError> {
@@ -239,7 +239,7 @@ impl<R: Runtime> ShareConsumer<R> {
             self.leases.release_all();
             result = result.and(self.step(0, deadline_ms, |_| false).await);
         }
-        self.leases.expire(u64::MAX);
+        self.leases.review(u64::MAX);
         self.membership.leave();
         let deadline_ms = self.after_ms(LEAVE_TIMEOUT_MS);
         while !self.membership.has_left() && self.now_ms() < deadline_ms {
@@ -274,8 +274,7 @@ impl<R: Runtime> ShareConsumer<R> {
         });
         timeout_at::<R, _>(wake, progress).await;
         self.close_unresponsive();
-        let now_ms = self.now_ms();
-        self.fetcher.expire(&mut self.leases, now_ms);
+        self.leases.review(self.now_ms());
         self.error.take().map_or(Ok(()), Err)
     }
 
@@ -307,12 +306,13 @@ impl<R: Runtime> ShareConsumer<R> {
         }
         // Leases are timed from the request, so a fetch must not wait in a throttled connection.
         while let Some((pending, mut request)) =
-            self.fetcher.next_request(capacity, now_ms, |broker| {
-                // The settlement connection advances only while the consumer is polled, so it is opened first.
-                self.settlements.is_ready(&self.client, broker)
-                    & can_send(&mut self.fetches, &self.client, broker)
-                    && !self.fetches.is_throttled(broker)
-            })
+            self.fetcher
+                .next_request(&self.leases, capacity, now_ms, |broker| {
+                    // The settlement connection advances only while the consumer is polled, so it is opened first.
+                    self.settlements.is_ready(&self.client, broker)
+                        & can_send(&mut self.fetches, &self.client, broker)
+                        && !self.fetches.is_throttled(broker)
+                })
         {
             // The brokers then deliver a suspected poison message only while this consumer holds no other.
             request.member_id = self.membership.member_id().clone();

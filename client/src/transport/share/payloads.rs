@@ -59,7 +59,7 @@ impl<R: Runtime> ShareConsumer<R> {
         }
         let now_ms = self.now_ms();
         loop {
-            let mut message = self.fetcher.next_message(&mut self.leases, now_ms)?;
+            let mut message = self.leases.next_message(now_ms)?;
             let Some(payload) = message.stored_payload() else {
                 return Some(message);
             };

@@ -5,16 +5,12 @@
 //!    takes a round trip, it also requests those that it expects to finish within a fraction of a second.
 //! 2. A handler is dropped as soon as its lease is lost, before any handler is started or polled.
 
-use std::collections::BTreeMap;
-use std::future::poll_fn;
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::{Pin, pin};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::pin::pin;
+use std::task::Context;
 
 use super::ShareConsumer;
-use crate::core::share::{DeliveryId, PROBE_WAIT_MS, Settlement};
+use super::handlers::Handlers;
+use crate::core::share::{PROBE_WAIT_MS, Settlement};
 use crate::core::{LostLease, Message, Nack, ShareCounts};
 use crate::transport::{ClientError, Runtime};
 
@@ -131,9 +127,9 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
         shutdown: impl Future<Output = ()>,
     ) -> Result<ShareCounts, ClientError> {
         let mut shutdown = pin!(shutdown);
-        let mut running = Handlers {
-            futures: BTreeMap::new(),
-        };
+        let mut running = Handlers::new();
+        let mut lost = 0;
+        self.consumer.leases.is_auto_extended = true;
         let mut result = Ok(());
         let mut is_stopping = false;
         let mut is_stalled = false;
@@ -144,17 +140,12 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
                 self.limits.messages = 0;
                 cancel_at_ms = Some(self.consumer.after_ms(self.limits.shutdown_timeout_ms));
             }
-            running
-                .futures
-                .retain(|id, _| self.consumer.leases.contains(*id));
+            if lost != self.consumer.counts().lost {
+                lost = self.consumer.counts().lost;
+                running.retain(|id| self.consumer.leases.contains(id));
+            }
             self.start_handlers(&mut running, &mut handler);
-            let task = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-            running.futures.retain(|id, handler| {
-                handler
-                    .poll(&task)
-                    .map(|settlement| self.consumer.settle(*id, settlement))
-                    .is_pending()
-            });
+            running.poll(|id, settlement| self.consumer.settle(id, settlement));
             self.report(&mut is_stalled);
 
             let now_ms = self.consumer.now_ms();
@@ -166,22 +157,23 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
             let is_finished =
                 self.limits.messages == 0 || self.consumer.fetcher.is_empty_since(last_probe_ms);
             let must_cancel = cancel_at_ms.is_some_and(|at_ms| now_ms >= at_ms);
-            if (is_finished && running.futures.is_empty()) || must_cancel {
+            if (is_finished && running.count() == 0) || must_cancel {
                 break;
             }
 
-            self.consumer.leases.extend_due(now_ms);
-            let capacity = self.plan_fetch(&running);
-            let can_start = running.futures.len() < self.limits.concurrency
-                && (self.consumer.fetcher.has_buffered() || self.consumer.queue.has_loaded());
-            let woken = &mut running;
+            // The handlers may have taken a while.
+            self.consumer.leases.review(now_ms);
+            let has_lost = lost != self.consumer.counts().lost;
+            let capacity = self.plan_fetch(running.count());
+            let can_start = running.count() < self.limits.concurrency
+                && (self.consumer.leases.buffered() > 0 || self.consumer.queue.has_loaded());
             let mut has_yielded = false;
             let is_interrupted = |context: &mut Context<'_>| {
                 if !is_stopping && shutdown.as_mut().poll(context).is_ready() {
                     is_stopping = true;
                     return true;
                 }
-                let is_woken = can_start || woken.futures.values().any(Handler::is_woken);
+                let is_woken = can_start || has_lost || running.is_woken(context.waker());
                 // A handler that wakes itself must not starve the runtime's I/O and timers.
                 if is_woken && !has_yielded {
                     context.waker().wake_by_ref();
@@ -195,27 +187,22 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
             );
             is_stopping |= result.is_err();
         }
-        for id in running.futures.into_keys() {
-            self.consumer.settle(
-                id,
-                Err(Nack::transient("the handler was canceled by a shutdown")),
-            );
-        }
+        running.retain(|id| {
+            let nack = Nack::transient("the handler was canceled by a shutdown");
+            self.consumer.settle(id, Err(nack));
+            false
+        });
         result = result.and(self.consumer.shut_down().await);
         self.report(&mut is_stalled);
         result.map(|()| self.consumer.counts())
     }
 
     /// Sets the prefetch, and returns the number of messages that could be started now.
-    fn plan_fetch<F>(&mut self, running: &Handlers<F>) -> usize {
-        let Limits {
-            concurrency,
-            messages,
-            ..
-        } = self.limits;
+    fn plan_fetch(&mut self, running: usize) -> usize {
+        let concurrency = self.limits.concurrency;
         let fetcher = &mut self.consumer.fetcher;
         let prefetch = concurrency
-            .saturating_mul(fetcher.lookahead())
+            .saturating_mul(fetcher.lookahead(&self.consumer.leases))
             .min(PREFETCH_MAX);
         let leases_max = concurrency
             .saturating_mul(LEASES_PER_SLOT_MAX)
@@ -223,19 +210,19 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
         if self.consumer.leases.count() >= leases_max {
             return 0;
         }
-        let messages = messages.try_into().unwrap_or(usize::MAX);
-        let capacity = (concurrency - running.futures.len()).min(messages);
-        fetcher.set_prefetch(prefetch.min(messages - capacity));
+        let messages = self.limits.messages.try_into().unwrap_or(usize::MAX);
+        let capacity = (concurrency - running).min(messages);
+        fetcher.prefetch = prefetch.min(messages - capacity);
         capacity
     }
 
-    fn start_handlers<F>(
+    fn start_handlers<F: Future<Output = Settlement>>(
         &mut self,
         running: &mut Handlers<F>,
         handler: &mut impl FnMut(Message) -> F,
     ) {
         let consumer = &mut self.consumer;
-        while (self.limits.messages == 0 || running.futures.len() < self.limits.concurrency)
+        while (self.limits.messages == 0 || running.count() < self.limits.concurrency)
             && let Some(message) = consumer.next_message()
         {
             let id = message.delivery;
@@ -244,13 +231,7 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
                 continue;
             }
             self.limits.messages -= 1;
-            running.futures.insert(
-                id,
-                Handler {
-                    future: Box::pin(handler(message)),
-                    signal: None,
-                },
-            );
+            running.start(id, handler(message));
         }
     }
 
@@ -264,60 +245,5 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
                 WorkerEvent::Stalled(reason.into())
             }));
         }
-    }
-}
-
-/// The running handlers.
-struct Handlers<F> {
-    futures: BTreeMap<DeliveryId, Handler<F>>,
-}
-
-/// A future with its own waker, so that one event does not poll all handlers.
-struct Handler<F> {
-    future: Pin<Box<F>>,
-    signal: Option<Arc<WakeSignal>>,
-}
-
-struct WakeSignal {
-    is_set: AtomicBool,
-    task: Waker,
-}
-
-impl Wake for WakeSignal {
-    fn wake(self: Arc<Self>) {
-        self.is_set.store(true, Ordering::Release);
-        self.task.wake_by_ref();
-    }
-}
-
-impl<F: Future<Output = Settlement>> Handler<F> {
-    fn is_woken(&self) -> bool {
-        self.signal
-            .as_ref()
-            .is_none_or(|signal| signal.is_set.load(Ordering::Acquire))
-    }
-
-    fn poll(&mut self, task: &Waker) -> Poll<Settlement> {
-        self.signal.take_if(|signal| !signal.task.will_wake(task));
-        let signal = self.signal.get_or_insert_with(|| {
-            Arc::new(WakeSignal {
-                is_set: AtomicBool::new(true),
-                task: task.clone(),
-            })
-        });
-        if !signal.is_set.swap(false, Ordering::AcqRel) {
-            return Poll::Pending;
-        }
-        let waker = Waker::from(Arc::clone(signal));
-        let poll = || self.future.as_mut().poll(&mut Context::from_waker(&waker));
-        catch_unwind(AssertUnwindSafe(poll)).unwrap_or_else(|payload| {
-            let text = payload.downcast_ref::<String>().map(String::as_str);
-            let text = text
-                .or(payload.downcast_ref::<&str>().copied())
-                .unwrap_or_default();
-            Poll::Ready(Err(Nack::transient(format!(
-                "the handler panicked: {text}"
-            ))))
-        })
     }
 }
