@@ -332,10 +332,10 @@ def backlogs(queue, is_quick):
 
 
 def warm_up(queue, seconds, is_quick):
-    """Runs a stream and each kind of backlog, and then repeats the plain one, for the system's share of `seconds`."""
+    """Repeats the situations, and most often the backlog, for the system's share of `seconds`."""
     queue.failure_timeout_s = 6 if is_quick else None
     deadline, messages = time.monotonic() + seconds * queue.warm_up_share, backlogs(queue, is_quick)
-    for name in itertools.chain(["backlog", "stream", "poison", "busy key"], itertools.repeat("backlog")):
+    for name in itertools.cycle(["backlog", "stream", "poison", "busy key", *["backlog"] * 4]):
         if time.monotonic() >= deadline:
             return
         logged(queue, f"{name} (warm-up)", healthy_stream(queue, 1, STREAM_S) if name == "stream" else drain(queue, messages[name]))
