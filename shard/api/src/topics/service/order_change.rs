@@ -251,8 +251,10 @@ impl Obstacle {
                 )
             }
             Self::Unavailable(cause) => {
+                // The text of the cause is written for a publish, and would mislead the client.
+                tracing::warn!(%cause, "failed to check a share group before a change of the order");
                 let reason = format!(
-                    "the state of {group} is unavailable ({cause}); check `corelog cluster health`, and retry"
+                    "the state of {group} is unavailable; check `corelog cluster health`, and retry"
                 );
                 return (Rejection::CoordinatorUnavailable, reason);
             }
