@@ -12,8 +12,10 @@ pub struct ShareSettings {
     pub chunk_bytes: usize,
     /// Lanes do not grow beyond this many bytes while no worker fetches, no message is delayed, and all dead letters have expired.
     pub abandoned_lane_bytes_max: u64,
-    /// This many different messages must fail, in one partition or in several, with hardly any success, before they back off.
+    /// This many different messages must fail, in one partition or in several, with hardly any success, before retries slow down.
     pub outage_failures: usize,
+    /// During an outage, untried messages are delivered freely until this many have been stored without a success.
+    pub outage_messages_max: u64,
     /// The number of messages to keep ready, unless leases are larger.
     pub ready_messages: usize,
     /// No new messages are read at this number of parked messages and lanes.
@@ -66,6 +68,7 @@ impl Default for ShareSettings {
             chunk_bytes: 64 << 10,
             abandoned_lane_bytes_max: 1 << 30,
             outage_failures: 20,
+            outage_messages_max: 10_000,
             ready_messages: 256,
             parked_max: 1 << 22,
             dead_letters_pending_max: 100_000,

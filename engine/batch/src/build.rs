@@ -158,6 +158,20 @@ pub fn recompress(
     Ok(with_header(batch, header))
 }
 
+/// An uncompressed batch with `header` and these encoded records, which are copied once.
+pub fn assemble<'a>(
+    mut header: BatchHeader,
+    records: impl Iterator<Item = &'a [u8]> + Clone,
+) -> Bytes {
+    let bytes = HEADER_BYTES + records.clone().map(<[u8]>::len).sum::<usize>();
+    let mut batch = Vec::with_capacity(bytes);
+    batch.resize(HEADER_BYTES, 0);
+    records.for_each(|record| batch.extend_from_slice(record));
+    header.length = (bytes - LENGTH_PREFIX_BYTES) as i32;
+    header.attributes.0 &= !Attributes::CODEC_MASK;
+    with_header(batch, header).freeze()
+}
+
 fn compress_error(codec: Codec, body_bytes: usize) -> impl Fn(ErrorKind) -> BuildError {
     move |cause| BuildError::Compress {
         codec,

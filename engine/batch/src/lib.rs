@@ -54,7 +54,7 @@ mod varint;
 mod verify;
 mod deep_validation;
 
-pub use build::{BatchBuilder, BatchOptions, BuildError, Compression, recompress};
+pub use build::{BatchBuilder, BatchOptions, BuildError, Compression, assemble, recompress};
 pub use checksum::CrcShift;
 pub use codec::Codec;
 pub use decompression::{DecompressStatus, Decompressor, decompress};

@@ -8,11 +8,13 @@ use bytes::Bytes;
 use super::{RetryPolicy, ShareAction, ShareResponse, Subscription, WorkerId};
 use crate::ids::{Offset, PartitionId};
 use crate::metadata::Image;
-use crate::partition::operation::{Fetch, FetchedPartition, PartitionDescription, Publish};
+use crate::partition::operation::{
+    Fetch, FetchPartition, FetchedPartition, PartitionDescription, Publish,
+};
 use crate::producer::Voids;
 use crate::rejection::Rejection;
 pub use crate::share_settings::ShareSettings;
-use crate::time::Now;
+use crate::time::{Monotonic, Now};
 
 /// The context of one call to a share partition.
 #[derive(Debug)]
@@ -41,6 +43,10 @@ pub struct ShareContext<'a> {
     pub is_congested: bool,
     /// Whether this call may claim its worker for a suspect.
     pub may_claim: bool,
+    /// Whether this call may start to read ahead. The logs of a core take turns when their buffers fill its memory.
+    pub may_read: bool,
+    /// Whether workers are fetching from any log of the subscription on this core, so that read messages will be needed.
+    pub has_workers: bool,
     /// The requested actions, in order.
     pub effects: &'a mut Vec<ShareEffect>,
 }
@@ -81,6 +87,34 @@ pub enum ShareCall {
     Share(ShareAction),
 }
 
+/// A fetch from one partition that does not wait for data.
+pub(super) fn single_fetch(
+    partition: PartitionId,
+    offset: Offset,
+    bytes_max: usize,
+    wait_until: Monotonic,
+) -> Fetch {
+    let part = FetchPartition {
+        partition,
+        offset,
+        bytes_max,
+        leader_epoch: None,
+        last_fetched_epoch: None,
+        skips_deleted: false,
+    };
+    Fetch {
+        partitions: [part].into(),
+        bytes_min: 0,
+        bytes_max,
+        wait_until,
+        client_zone: None,
+        isolation: Default::default(),
+        reader: None,
+        session: None,
+        watcher: None,
+    }
+}
+
 /// The response to a [`ShareCall`].
 #[derive(Clone, Debug)]
 pub enum CallResponse {
@@ -94,6 +128,15 @@ pub enum CallResponse {
     Voids(Voids),
     /// Response to [`ShareCall::Share`].
     Share(Box<ShareResponse>),
+}
+
+impl CallResponse {
+    pub(super) fn into_share(self) -> Option<ShareResponse> {
+        match self {
+            Self::Share(response) => Some(*response),
+            _ => None,
+        }
+    }
 }
 
 /// The response to a [`ShareCall`], or its error.
@@ -144,8 +187,10 @@ pub enum Availability {
 /// The state of a share partition's buffers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Content {
-    /// No read is needed now.
-    Loaded,
+    /// Nothing is being read, and no buffered message can be leased.
+    Idle,
+    /// Buffered messages can be leased.
+    Ready,
     /// Content is being read or decoded.
     Loading,
     /// The needed content exceeds [`ShareContext::content_bytes_max`].

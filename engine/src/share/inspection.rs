@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use minicbor::{Decode, Encode};
 use siphasher::sip::SipHasher13;
 
-use super::{FailedAttempt, SourcePosition, Stall};
+use super::{FailedAttempt, History, SourcePosition, Stall};
 use crate::ids::Offset;
 
 /// Maximum number of messages in one request, and of copies in one response.
@@ -91,6 +91,9 @@ pub struct Inspection {
     /// The number of dead letters that the partition has stored in any dead-letter topic.
     #[n(9)]
     pub published_dead_letters: u64,
+    /// Its history, if that of its copy is outdated.
+    #[n(10)]
+    pub history: Option<History>,
 }
 
 /// How far a message has come.

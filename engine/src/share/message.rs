@@ -86,6 +86,9 @@ pub struct History {
     /// The attempts since the last redrive that failed as probes during an outage.
     #[n(9)]
     pub excused_attempts: Option<NonZeroU32>,
+    /// The random number that has shortened the latest backoff, unless a worker has chosen the delay.
+    #[n(10)]
+    pub jitter: Option<NonZeroU32>,
 }
 
 impl History {
@@ -153,11 +156,8 @@ impl History {
     }
 }
 
-fn truncated(text: &str, bytes_max: usize) -> String {
-    let prefix = (0..=bytes_max.min(text.len()))
-        .rev()
-        .find_map(|end| text.get(..end));
-    prefix.unwrap_or_default().into()
+pub(super) fn truncated(text: &str, bytes_max: usize) -> String {
+    text[..text.floor_char_boundary(bytes_max)].into()
 }
 
 /// A source record with its history.

@@ -1,7 +1,8 @@
 //! Per-message delivery for share groups (KIP-932): leases, retries, dead letters and key order.
 //!
 //! A [`Subscription`] of a group to a topic has one replicated *retry log* per source partition. The
-//! leader of that log runs a [`SharePartition`], which records each transition in it.
+//! leader of that log runs a [`SharePartition`], which records each transition in it. Each directory uses only those
+//! that are declared before it, and `delivery` has the path of a healthy message.
 //!
 //! Invariants:
 //! 1. Every committed message at or after the group's start is eventually acknowledged,
@@ -14,7 +15,7 @@
 //!    messages, which is settled in order. Its successor is delivered only after the acknowledgment is
 //!    committed, or the dead letter if the key continues. A lost message holds back its successors until a
 //!    skip, unless the topic continues at a gap. Leases survive a failover. A new order covers all unfinished
-//!    messages, once the leases of the previous one have ended.
+//!    messages, including leased ones.
 //! 5. Retries, dead letters and redrives keep a message's identity, content and history. Only an operator's
 //!    [`Correction`] replaces its value.
 //! 6. A failure produces exactly one dead letter, which is redriven at most once to its own group.
@@ -22,14 +23,21 @@
 //! 8. A settlement is never rejected for a quota. Lag includes parked messages.
 //! 9. An expired lease dead-letters a message only if its worker held no other.
 
-mod context;
-mod dead_letters;
+mod request;
 mod inspection;
 mod message;
 mod operation;
-mod partition;
 mod receipt;
-mod request;
+mod context;
+mod dead_letters;
+mod tables;
+mod state;
+mod source;
+mod waiting;
+mod failures;
+mod changes;
+mod delivery;
+mod partition;
 
 pub use context::*;
 pub use corelog_metadata::share::*;

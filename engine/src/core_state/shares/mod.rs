@@ -9,6 +9,7 @@
 mod content;
 mod fetches;
 mod nacks;
+mod read_turns;
 mod retry_log;
 mod storage;
 
@@ -19,6 +20,7 @@ use bytes::Bytes;
 
 use self::content::ContentLimit;
 use self::fetches::ShareFetches;
+use self::read_turns::ReadTurns;
 use self::retry_log::RetryLog;
 use self::storage::StorageAllowance;
 use super::CoreSettings;
@@ -49,6 +51,9 @@ pub(super) struct Shares {
     fetches: ShareFetches,
     memory: SharedLimit,
     content: ContentLimit,
+    turns: ReadTurns,
+    /// See [`crate::share::ShareSettings::idle_ms`].
+    idle_ms: u64,
     storage: StorageAllowance,
 }
 
@@ -113,7 +118,12 @@ impl Logs {
         let hosted = self.host.get_mut(id).ok_or(Rejection::NotLeader)?;
         hosted.check_ready()?;
         let log = &mut hosted.machine;
+        let was_waiting = log.awaits_turn();
         let availability = log.availability(worker, unclaimed.is_some(), env);
+        // Only a poll can take a turn to read.
+        if log.awaits_turn() && !was_waiting {
+            self.changed.insert(id);
+        }
         if let Some(worker) = unclaimed
             && log.claims(worker)
         {
@@ -269,6 +279,9 @@ impl Shares {
             fetches: ShareFetches::new(settings.fetches_waiting_max),
             memory: SharedLimit::new(settings.share.memory_bytes),
             content: ContentLimit::new(settings.share.memory_bytes),
+            // The rest is for the tables, and for the reads that take no turn.
+            turns: ReadTurns::new(settings.share.memory_bytes / 2),
+            idle_ms: settings.share.idle_ms,
             storage: StorageAllowance::default(),
         }
     }
@@ -310,6 +323,10 @@ impl Shares {
             }
             Some(lease) if lease.messages_max == 0 => return Err(Rejection::InvalidRequest),
             _ => {}
+        }
+        for logs in fetch.logs.chunk_by(|a, b| a.topic == b.topic) {
+            self.turns
+                .on_fetch(logs[0].topic, cx.now.plus_ms(self.idle_ms));
         }
         let mut pass = self.logs.collect(id, &fetch, partitions, cx.env);
         pass.is_final |= fetch.is_watch && !self.fetches.has_room_for_watch(&fetch, cx);
@@ -385,7 +402,7 @@ impl Shares {
         let id = unloaded.machine.id();
         for fetch in unloaded
             .machine
-            .release(&mut self.memory, &mut self.content)
+            .release(&mut self.memory, &mut self.content, &mut self.turns)
         {
             self.fetches
                 .on_lease(fetch, id, Err(unloaded.rejection), cx);
@@ -418,8 +435,10 @@ impl Shares {
             hosted,
             &mut self.memory,
             &mut self.content,
+            &mut self.turns,
             &mut self.storage,
         );
+        self.logs.changed.extend(self.turns.next(id.topic));
         // The second poll may have made more messages available.
         let examined = if hosted.machine.distinguishes_workers() {
             usize::MAX
@@ -448,9 +467,10 @@ impl Shares {
                 hosted,
                 &mut self.memory,
                 &mut self.content,
+                &mut self.turns,
                 &mut self.storage,
             );
-            hosted.machine.poll(&self.storage, cx);
+            hosted.machine.poll(&self.storage, &mut self.turns, cx);
         }
     }
 
@@ -536,6 +556,7 @@ impl Shares {
     /// Times out requests, and polls every log. Called once a second.
     pub fn maintain(&mut self, partitions: &mut Partitions, cx: &mut CoreContext) {
         self.logs.remove_ended_claims();
+        self.turns.maintain(cx.now);
         for (id, log) in self.logs.host.machines_mut() {
             log.expire_deferred(cx);
             let waiting = self.fetches.waiting_for(id);

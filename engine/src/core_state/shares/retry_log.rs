@@ -13,6 +13,7 @@ use corelog_batch::BatchHeader;
 
 use super::content::ContentLimit;
 use super::nacks::Nacks;
+use super::read_turns::{ReadTurns, Usage};
 use super::storage::StorageAllowance;
 use crate::context::Environment;
 use crate::core_state::calls::LogKind;
@@ -87,6 +88,9 @@ pub(super) struct RetryLog {
     memory_bytes_max: usize,
     content_bytes: usize,
     content_bytes_max: usize,
+    read_usage: Usage,
+    /// As of the last poll.
+    has_workers: bool,
     /// As of the last charge.
     has_backlog: bool,
     /// As of the last poll.
@@ -137,6 +141,8 @@ impl RetryLog {
             is_disk_low: self.is_disk_low,
             is_congested,
             may_claim: false,
+            may_read: false,
+            has_workers: self.has_workers,
             effects: &mut self.effects,
         };
         Some(operation(&mut self.partition, cx))
@@ -148,6 +154,7 @@ impl RetryLog {
         hosted: &mut HostedLog<Self>,
         memory: &mut SharedLimit,
         content: &mut ContentLimit,
+        turns: &mut ReadTurns,
         storage: &mut StorageAllowance,
     ) {
         let uncommitted_bytes = hosted.uncommitted_bytes();
@@ -165,6 +172,9 @@ impl RetryLog {
         let new = log.partition.content_bytes();
         let old = core::mem::replace(&mut log.content_bytes, new);
         log.content_bytes_max = content.update(log.id, log.tenant, old, new);
+        let new = Usage::new(log.partition.buffer_bytes(), log.content());
+        let old = core::mem::replace(&mut log.read_usage, new);
+        turns.update(log.id, old, new, log.partition.awaits_turn());
         storage.spend(
             log.tenant,
             core::mem::take(&mut log.uncharged_storage_bytes),
@@ -173,6 +183,10 @@ impl RetryLog {
 
     pub fn content(&self) -> Content {
         self.partition.content()
+    }
+
+    pub fn awaits_turn(&self) -> bool {
+        self.partition.awaits_turn()
     }
 
     pub fn distinguishes_workers(&self) -> bool {
@@ -306,13 +320,23 @@ impl RetryLog {
     }
 
     /// Lets the share partition of a loaded log perform its due work, after the requests that have waited for the replay.
-    pub fn poll(&mut self, storage: &StorageAllowance, cx: &mut CoreContext) {
+    pub fn poll(
+        &mut self,
+        storage: &StorageAllowance,
+        turns: &mut ReadTurns,
+        cx: &mut CoreContext,
+    ) {
+        self.has_workers = turns.has_workers(self.id.topic, cx.now);
         self.is_over_quota = storage.is_spent(self.tenant);
         self.is_disk_low = cx.env.drive(self.drive).level != DiskLevel::Normal;
         while let Some(deferred) = self.deferred.pop_front() {
             self.handle(deferred.id, deferred.action, cx);
         }
-        self.run(cx.env, SharePartition::poll);
+        let may_read = turns.take(self.id);
+        self.run(cx.env, |partition, cx| {
+            cx.may_read = may_read;
+            partition.poll(cx);
+        });
         self.needs_poll = false;
         self.respond_to_nacks(cx);
     }
@@ -326,7 +350,9 @@ impl RetryLog {
         self,
         memory: &mut SharedLimit,
         content: &mut ContentLimit,
+        turns: &mut ReadTurns,
     ) -> VecDeque<RequestId> {
+        turns.update(self.id, self.read_usage, Usage::default(), false);
         content.update(self.id, self.tenant, self.content_bytes, 0);
         memory.release(self.tenant, self.charged_bytes);
         self.leases
@@ -447,6 +473,8 @@ impl Hosted for RetryLog {
             memory_bytes_max: 0,
             content_bytes: 0,
             content_bytes_max: 0,
+            read_usage: Usage::default(),
+            has_workers: false,
             has_backlog: false,
             is_over_quota: false,
             is_disk_low: false,

@@ -7,7 +7,7 @@
 //! 3. At most one read is in flight, and each running redrive buffers the result of at most one read.
 
 use alloc::collections::{BTreeMap, VecDeque};
-use alloc::vec;
+
 use alloc::vec::Vec;
 
 use minicbor::{Decode, Encode};
@@ -17,8 +17,8 @@ use super::peers::Peers;
 use super::sequence_set::SequenceSet;
 use crate::ids::{Offset, PartitionId, PartitionIndex};
 use crate::mutations::{Rule, holds};
-use crate::partition::operation::{Fetch, FetchPartition};
 use crate::rejection::Rejection;
+use crate::share::context::single_fetch;
 use crate::share::{
     CallResponse, CallResult, CallToken, DeadLetterState, Message, NotRedriven, Redrive, RedriveId,
     RedriveProgress, RedriveState, ShareAction, ShareCall, ShareContext, ShareEffect,
@@ -26,12 +26,9 @@ use crate::share::{
 };
 use crate::time::Monotonic;
 
-/// Maximum number of messages per second that all redrives together add to one retry log.
-const PARTITION_RATE_MAX: u64 = 1_000;
-
 const READ_BYTES: usize = 256 << 10;
 
-/// The pause after a read, which limits a scan with few matches.
+/// The pause after a read without a match.
 const READ_PAUSE_MS: u64 = 10;
 const READ_BACKOFF_MS: u64 = 250;
 
@@ -169,7 +166,6 @@ pub struct Redrives {
     offered: Option<RedriveId>,
     /// The argument of the last `SequenceSet::fill_below`, which entries repeat.
     floor: Option<u64>,
-    next_message: Monotonic,
     polled_at: Monotonic,
 }
 
@@ -190,7 +186,7 @@ impl Redrives {
             is_asking: false,
             offered: None,
             floor: None,
-            next_message: Monotonic::default(),
+
             polled_at: Monotonic::default(),
         }
     }
@@ -349,24 +345,12 @@ impl Redrives {
             topic: running(id, cx)?.dead_letter_topic,
             partition: cursor.partition,
         };
-        let fetch = Fetch {
-            partitions: vec![FetchPartition {
-                partition,
-                offset: cursor.offset,
-                bytes_max: READ_BYTES,
-                leader_epoch: None,
-                last_fetched_epoch: None,
-                skips_deleted: false,
-            }],
-            bytes_min: 0,
-            bytes_max: READ_BYTES,
-            wait_until: cx.now.monotonic.plus_ms(READ_BACKOFF_MS),
-            client_zone: None,
-            isolation: Default::default(),
-            reader: None,
-            session: None,
-            watcher: None,
-        };
+        let fetch = single_fetch(
+            partition,
+            cursor.offset,
+            READ_BYTES,
+            cx.now.monotonic.plus_ms(READ_BACKOFF_MS),
+        );
         cx.effects.push(ShareEffect::Call(
             Self::TOKEN,
             partition,
@@ -383,10 +367,9 @@ impl Redrives {
         let read_end = self.buffer(id, result, cx);
         if let Some(scan) = self.scans.get_mut(&id) {
             scan.read_end = read_end;
-            scan.next_read = cx
-                .now
-                .monotonic
-                .plus_ms(read_end.map_or(READ_BACKOFF_MS, |_| READ_PAUSE_MS));
+            let pause_ms = u64::from(scan.buffer.is_empty())
+                * read_end.map_or(READ_BACKOFF_MS, |_| READ_PAUSE_MS);
+            scan.next_read = cx.now.monotonic.plus_ms(pause_ms);
         }
     }
 
@@ -440,7 +423,7 @@ impl Redrives {
             .iter()
             .filter(|(id, scan)| !scan.buffer.is_empty() && running(**id, cx).is_some());
         let (&id, scan) = ready.min_by_key(|(_, scan)| scan.next_message)?;
-        if cx.is_congested || scan.next_message.max(self.next_message) > cx.now.monotonic {
+        if cx.is_congested || scan.next_message > cx.now.monotonic {
             return None;
         }
         let mut message = scan.buffer.front()?.message.clone();
@@ -498,9 +481,8 @@ impl Redrives {
                 .peers
                 .running(sharing_partitions(redrive, self.log, cx));
             let earliest = cx.now.monotonic.0.saturating_sub(BURST_US);
-            let after = |due: Monotonic, us| Monotonic(due.0.max(earliest).saturating_add(us));
-            scan.next_message = after(scan.next_message, duration_us(partitions, redrive));
-            self.next_message = after(self.next_message, 1_000_000 / PARTITION_RATE_MAX);
+            let due_us = scan.next_message.0.max(earliest);
+            scan.next_message = Monotonic(due_us.saturating_add(duration_us(partitions, redrive)));
         } else {
             cursor.progress.ignored = cursor.progress.ignored.saturating_add(1);
         }
@@ -590,7 +572,7 @@ impl Redrives {
             .scans
             .values()
             .map(|scan| match (scan.buffer.is_empty(), scan.read_end) {
-                (false, _) => scan.next_message.max(self.next_message),
+                (false, _) => scan.next_message,
                 (true, Some(_)) => self.polled_at.plus_ms(1),
                 (true, None) => scan.next_read,
             });

@@ -2,7 +2,6 @@
 //!
 //! Invariant 1: a lookup changes nothing and starts no read.
 
-use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::iter::successors;
 use core::ops::Range;
@@ -10,12 +9,12 @@ use core::ops::Range;
 use bytes::Bytes;
 
 use super::SharePartition;
-use super::admission::order_of;
-use super::entry::{Entry, KeyHash, Phase, Reason, SettlementKind};
-use super::journal::read_some_entries;
-use super::source_cache::Lookup;
-use super::state::State;
+
 use crate::ids::Offset;
+use crate::share::source::cache::Lookup;
+use crate::share::state::State;
+use crate::share::tables::entry::{KeyHash, Phase, Reason, SettlementKind};
+use crate::share::tables::journal::read_copies;
 use crate::share::{
     Blocker, FailedAttempt, FindCopies, FoundCopies, INSPECTED_MAX, InspectedMessage, Inspection,
     Message, ShareContext, SourcePosition, Stage, SubscriptionKind,
@@ -29,14 +28,7 @@ impl SharePartition {
     pub fn read_copy(batches: &Bytes, log_offset: Offset) -> Option<Message> {
         let mut copy = None;
         let is_wanted = |offsets: Range<u64>| offsets.contains(&log_offset.get());
-        let result = read_some_entries(batches, is_wanted, |offset, bytes| {
-            if offset == log_offset.get()
-                && let Some(message) = Entry::parse(bytes)?.into_copy()
-            {
-                copy = Some(message);
-            }
-            Ok(())
-        });
+        let result = read_copies(batches, is_wanted, |_, found| copy = found);
         result.ok().and(copy)
     }
 
@@ -47,27 +39,26 @@ impl SharePartition {
     ) -> Vec<Inspection> {
         let state = &self.state;
         let messages = messages.iter().take(INSPECTED_MAX);
-        let offsets = BTreeSet::from_iter(messages.clone().map(|message| message.offset.0));
-        let mut settlements = BTreeMap::new();
-        for range in state.recent.iter() {
-            let settled = offsets.range(range.first..range.first + u64::from(range.count));
-            settlements.extend(settled.map(|offset| (*offset, range.kind)));
-        }
         let totals = &state.progress.totals;
         let is_share_group = cx.subscription.kind == SubscriptionKind::Share;
         let inspect = |message: &InspectedMessage| {
             let offset = message.offset.0;
-            let key = order_of(|| message.key, state);
+            let key = state.order_of(|| message.key);
             let lane = state.lanes.get(key);
             let is_in_lane = lane.is_some_and(|lane| (lane.first..=lane.last).contains(&offset))
                 && offset >= state.progress.purged_below;
             let own = offset..offset.saturating_add(1);
             let in_outbox = state.dead_letters.copies_of(own.clone()).next_back();
+            let settled = state
+                .recent
+                .by_sequence
+                .values()
+                .rfind(|settled| settled.offsets.contains(offset));
             let stage = if let Some(stage) = tracked_stage(offset, state, cx) {
                 stage
             } else if in_outbox.is_some() {
                 Stage::InOutbox
-            } else if settlements.get(&offset) == Some(&SettlementKind::Ack) {
+            } else if settled.is_some_and(|settled| settled.kind == SettlementKind::Ack) {
                 Stage::Acknowledged
             } else if state.finished.contains(&offset) && is_share_group {
                 Stage::Passed
@@ -86,6 +77,7 @@ impl SharePartition {
                 blocker: self.find_blocker(offset, key, cx),
                 copy: parked_copy(offset, state).or(in_outbox),
                 failure: last_failure(offset, state),
+                history: state.parked.history(offset),
                 is_buffered: matches!(self.buffers.source.lookup(offset), Lookup::Batch(_)),
                 stall: self.stall,
                 has_dead_letters: totals.dead_lettered > 0,
@@ -139,8 +131,8 @@ impl SharePartition {
 
 /// The stage of a message that is in the window or parked.
 fn tracked_stage(offset: u64, state: &State, cx: &ShareContext) -> Option<Stage> {
-    if let Some((_, run)) = state.window.find(offset) {
-        return Some(match &run.phase {
+    if state.window.get(offset).is_some() {
+        return Some(match state.window.phase(offset) {
             Phase::Pending => Stage::Undelivered,
             Phase::Failed(_) => Stage::Failed,
             Phase::Leased(lease) => {
@@ -177,9 +169,7 @@ fn parked_copy(offset: u64, state: &State) -> Option<Offset> {
 
 /// The time of the failure is zero if it is unknown.
 fn last_failure(offset: u64, state: &State) -> Option<FailedAttempt> {
-    if let Some((_, run)) = state.window.find(offset)
-        && let Phase::Failed(delivery) = &run.phase
-    {
+    if let Some(delivery) = state.window.failure_at(offset) {
         return Some(FailedAttempt {
             attempt: delivery.lease.attempt,
             at_ms: delivery.at_ms,
@@ -199,15 +189,13 @@ fn last_failure(offset: u64, state: &State) -> Option<FailedAttempt> {
 pub(super) fn find_copies(query: FindCopies, state: &State) -> FoundCopies {
     let parked = &state.parked;
     let is_indexed = query.key.is_some() && state.is_indexed_by_key();
-    let key = is_indexed.then(|| order_of(|| query.key, state));
-    let first = match key {
-        Some(key) => parked.first_of(key),
-        None => parked.next(0).map(|(offset, _)| offset),
+    let key = is_indexed.then(|| state.order_of(|| query.key));
+    let next = |from| match key {
+        Some(key) => parked.queue(key, from).next(),
+        None => parked.rows_from(from).next().map(|(offset, _)| offset),
     };
-    let offsets = successors(first, |&offset| match key {
-        Some(key) => parked.successors(key, offset).next(),
-        None => parked.next(offset + 1).map(|(next, _)| next),
-    });
+    let first = next(0);
+    let offsets = successors(first, |offset| next(offset + 1));
     let is_selected = |offset: &u64| *offset < query.below.0;
     let in_outbox = state
         .dead_letters

@@ -7,11 +7,14 @@
 //! Invariant 1: each row that exists at `SnapshotEnd` was written after `SnapshotStart`, either by the snapshot or by a
 //! transition. A replay can therefore begin at or anywhere before `SnapshotStart`.
 
-use super::Budget;
-use super::entry::{Entry, KeyHash};
-use super::state::State;
 use crate::share::ShareContext;
+use crate::share::state::Budget;
+use crate::share::state::State;
+use crate::share::tables::entry::{Admitted, Entry, KeyHash, Origin, Row};
 use crate::state_log::Progress;
+
+/// The most pending rows that share an entry.
+const SHARED_ROWS_MAX: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct Snapshot {
@@ -107,22 +110,47 @@ impl Snapshot {
     fn write_row(&mut self, table: Table, state: &mut State) -> Option<u64> {
         match table {
             Table::Window => {
-                let (first, run) = state
+                let (first, row) = state
                     .window
-                    .next(self.cursor)
-                    .filter(|run| run.0 < self.window_end)?;
-                state.write(Entry::Run(first, run.clone()));
-                Some(first)
+                    .rows_from(self.cursor)
+                    .next()
+                    .filter(|row| row.0 < self.window_end)?;
+                let mut admitted = Admitted {
+                    bytes: row.bytes,
+                    timestamp_ms: row.timestamp_ms,
+                    ..Admitted::default()
+                };
+                let rows = state.window.rows_from(first).take(SHARED_ROWS_MAX);
+                let is_alike = |(offset, other): &(u64, Row)| {
+                    Row {
+                        key: other.key,
+                        origin: Origin::Source,
+                        ..row
+                    } == *other
+                        && state.window.is_pending(*offset)
+                };
+                rows.take_while(is_alike)
+                    .for_each(|(offset, row)| admitted.push(offset, row.key));
+                let last = admitted.offsets.end().checked_sub(1);
+                state.write(match last {
+                    Some(_) => admitted.into_entry(),
+                    None => Entry::Row(first, row, state.window.phase(first)),
+                });
+                last.or(Some(first))
             }
             Table::Parked => {
                 let (offset, parked) = state
                     .parked
-                    .next(self.cursor)
+                    .rows_from(self.cursor)
+                    .next()
                     .filter(|(offset, _)| Some(*offset) <= self.last_parked)?;
                 if let Some(failure) = state.parked.failure(offset) {
                     state.write(Entry::LastFailure(failure));
                 }
                 state.write(Entry::ParkedRow(offset, parked));
+                if let Some(history) = state.parked.history(offset) {
+                    state.write(Entry::History(offset, history));
+                }
                 Some(offset)
             }
             Table::Lanes => {
@@ -138,11 +166,10 @@ impl Snapshot {
                 Some(key.0)
             }
             Table::Settlements => {
-                let (sequence, range) = state
-                    .recent
-                    .next(self.cursor)
-                    .filter(|settlement| settlement.0 <= self.last_settlement)?;
-                state.write(Entry::Settled(sequence, range));
+                let next = state.recent.by_sequence.range(self.cursor..).next();
+                let (&sequence, settled) =
+                    next.filter(|(sequence, _)| **sequence <= self.last_settlement)?;
+                state.write(Entry::Settled(sequence, settled.clone()));
                 Some(sequence)
             }
             Table::DeadLetters => {

@@ -1,7 +1,6 @@
 //! Messages that wait behind a paused, delayed or slow key.
 
 use super::*;
-use crate::share::partition::entry::Reason;
 
 fn lost(world: &mut World) -> Vec<(bool, u64, u64)> {
     let gaps = world.paused().into_iter().filter(|entry| entry.lost > 0);
@@ -287,7 +286,7 @@ fn replay_keeps_a_message_blocked_whose_run_precedes_the_snapshot() {
         offset: Offset(1),
         ..Message::default()
     };
-    state.apply(99, Entry::Parked(key, Reason::Waiting, 0, message));
-    state.apply(100, Entry::RunRemoved(1, 1));
+    state.replay(99, Entry::Parked(key, Reason::Waiting, 0, message));
+    state.replay(100, Entry::Removed([1].into_iter().collect()));
     assert_eq!(state.parked.waiting_ready(), 0);
 }

@@ -18,8 +18,11 @@ use alloc::vec;
 
 use self::world::*;
 use super::*;
+use crate::rejection::Rejection;
+use crate::share::tables::entry::Reason;
 use crate::share::{
-    Contract, ErrorClass, Failure, Holder, Message, Outcome, Settled, Settlement, ShareSettings,
+    Availability, Contract, ErrorClass, Failure, Holder, LeaseRequest, Message, Outcome, Recipient,
+    Settled, Settlement, ShareAction, ShareResponse, ShareSettings, SubscriptionKind, WorkerId,
 };
 
 const CONTRACTS: [Contract; 4] = [

@@ -2,27 +2,29 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
-use core::iter::successors;
 
 use corelog_batch::{BatchBuilder, BatchOptions, Codec};
 
 use super::*;
 use crate::encoding::encode;
-use crate::share::partition::entry::Order;
+use crate::share::tables::Tables;
+use crate::share::tables::entry::Order;
 use crate::tests::rng::Rng;
 
 /// The durable state and the ready queues.
 fn describe(partition: &SharePartition) -> String {
-    let State {
+    let Tables {
         window,
         parked,
         lanes,
         recent,
         dead_letters,
-        progress,
         ..
-    } = &partition.state;
-    let runs = successors(window.next(0), |run| window.next(run.0 + 1));
+    } = &*partition.state;
+    let progress = &partition.state.progress;
+    let rows = window
+        .rows_from(0)
+        .map(|(offset, row)| (offset, row, encode(&window.phase(offset), 0)));
     format!(
         "{:?}",
         (
@@ -31,14 +33,13 @@ fn describe(partition: &SharePartition) -> String {
                 admin::status(&partition.state),
                 partition.outbox.state()
             ),
-            Vec::from_iter(runs.map(|run| encode(&run, 0))),
-            BTreeSet::from_iter(window.ready().map(|run| run.0)),
-            Vec::from_iter(successors(parked.next(0), |message| parked.next(message.0 + 1))),
-            Vec::from_iter(parked.due(u64::MAX).chain(parked.redriven())),
+            Vec::from_iter(rows),
+            BTreeSet::from_iter(window.ready().map(|row| row.0)),
+            Vec::from_iter(parked.rows_from(0).map(|row| (row, parked.history(row.0)))),
+            BTreeSet::from_iter(parked.ready().map(|row| row.0)),
             Vec::from_iter(parked.failures_from(0)),
             Vec::from_iter(lanes.chunks_from(Default::default())),
-            BTreeSet::from_iter(parked.waiting().map(|(offset, _)| offset)),
-            Vec::from_iter(successors(recent.next(0), |previous| recent.next(previous.0 + 1))),
+            &recent.by_sequence,
             (
                 Vec::from_iter(dead_letters.iter_from(0)),
                 dead_letters.rates()
@@ -74,6 +75,7 @@ impl Workload {
             window_messages_max: rng.pick(&[1, 8, 1_000]),
             chunk_bytes: rng.pick(&[1, 1_000, 10_000]),
             outage_failures: 3,
+            outage_messages_max: rng.pick(&[2, 1_000]),
             ready_messages: rng.pick(&[1, 100]),
             parked_max: rng.pick(&[1, 10, 1_000, 1_000]),
             dead_letters_pending_max: rng.pick(&[1, 100]),
@@ -198,9 +200,7 @@ impl Workload {
     /// Whether the unfinished message at `offset` holds back its successors. A dead letter of an unordered partition does not.
     fn blocks(&self, offset: u64) -> bool {
         let state = &self.world.partition.as_ref().unwrap().state;
-        !self.changes_contract
-            || state.window.find(offset).is_some()
-            || state.parked.get(offset).is_some()
+        !self.changes_contract || state.has_row(offset)
     }
 
     fn lease(&mut self) {
@@ -397,7 +397,7 @@ fn corrupt_entries_with_valid_checksums_do_not_panic() {
                     .map(drop)
                     .map_err(|error| error.to_string())
             };
-            journal::read_entries(batch, corrupt).unwrap();
+            read_records(batch, |_| true, corrupt).unwrap();
             let mut bytes = builder.build().unwrap();
             corelog_batch::stamp(&mut bytes, offsets.start as i64, 0);
             *batch = bytes.freeze();
@@ -436,7 +436,7 @@ fn corrupt_entries_with_valid_checksums_do_not_panic() {
 
 #[test]
 fn log_with_an_unknown_format_or_without_its_beginning_is_rejected() {
-    assert!(Entry::parse(&[2, 0]).unwrap_err().contains("format 2"));
+    assert!(Entry::parse(&[3, 0]).unwrap_err().contains("format 3"));
     let mut world = World::new(Contract::DeadLetter);
     world.publish("a");
     world.drain(Outcome::Ack);

@@ -238,6 +238,8 @@ impl World {
             is_disk_low: false,
             is_congested: self.is_congested,
             may_claim: true,
+            may_read: true,
+            has_workers: false,
             effects,
         }
     }

@@ -1,0 +1,116 @@
+//! Delayed messages, and the messages that wait behind them.
+//!
+//! The tables do not contain the keys of messages. A delayed message therefore gets a [`PausedKey`] without attempts once a
+//! successor waits for it.
+
+use alloc::vec;
+
+use crate::share::tables::entry::{Entry, KeyHash, Reason};
+
+use super::spill::has_large_payload;
+use crate::limits::{COPY_BYTES_MAX, DELAY_MS_MAX};
+use crate::mutations::{Rule, holds};
+use crate::share::message::Message;
+use crate::share::source::batch::SourceBatch;
+use crate::share::state::Budget;
+use crate::share::state::State;
+use crate::share::tables::entry::listed_key;
+use crate::share::{PausedKey, ShareContext};
+
+/// A message that is not due yet.
+pub struct Delayed {
+    message: Message,
+    due_ms: u64,
+}
+
+impl Delayed {
+    /// The message at `offset`, if it is not due.
+    pub fn find(batch: &SourceBatch, offset: u64, cx: &ShareContext) -> Option<Self> {
+        if !batch.has_delays {
+            return None;
+        }
+        let message = batch.messages(offset).next()?;
+        let due_ms = due_ms(&message, cx)?;
+        Some(Self { message, due_ms })
+    }
+
+    /// Copies the message into the retry log. Returns `false` if there is no space for it.
+    pub fn store(
+        self,
+        key: KeyHash,
+        state: &mut State,
+        budget: &mut Budget,
+        cx: &ShareContext,
+    ) -> bool {
+        let Self { message, due_ms } = self;
+        let bytes = message.bytes();
+        if bytes > COPY_BYTES_MAX || cx.is_congested || !state.admits_copy(bytes, cx) {
+            return false;
+        }
+        budget.spend_row(bytes);
+        let waits_for_key =
+            state.is_stopped(key, message.offset.0) || state.lanes.get(key).is_some();
+        let needs_row = message.value.is_none() || has_large_payload(&message);
+        if waits_for_key && !needs_row && is_short_of_room(state, cx) && state.admits_chunks(cx) {
+            state.write_chunk(key, vec![message]);
+        } else {
+            state.write(Entry::Parked(key, Reason::Delayed, due_ms, message));
+        }
+        true
+    }
+}
+
+/// The delivery time of a message, if that is in the future.
+pub fn due_ms(message: &Message, cx: &ShareContext) -> Option<u64> {
+    let now_ms = cx.now.wall.0;
+    let due_ms = message.deliver_at_ms().filter(|due_ms| *due_ms > now_ms)?;
+    Some(due_ms.min(now_ms.saturating_add(DELAY_MS_MAX)))
+}
+
+/// Whether delayed messages that wait for their key go into its lane. Their rows could otherwise fill the state, so that one
+/// key would stop all others.
+fn is_short_of_room(state: &State, cx: &ShareContext) -> bool {
+    let is_short = cx.is_over_quota
+        || state.parked.len() > cx.settings.parked_max / 4
+        || state.message_memory_bytes() > cx.memory_bytes_max / 4;
+    is_short && holds(Rule::DelaysInLane)
+}
+
+/// Whether the message at `offset` is delayed, and its key waits for nothing else.
+pub fn is_delayed_head(offset: u64, state: &State, now_ms: u64) -> bool {
+    state.parked.get(offset).is_some_and(|parked| {
+        parked.reason == Reason::Delayed
+            && parked.due_ms > now_ms
+            && state.head(parked.key) == Some(offset)
+    })
+}
+
+/// Lists the delayed message, if any, that the message of `key` at `offset` follows.
+pub fn list_blocker(
+    offset: u64,
+    hash: KeyHash,
+    key: Option<&[u8]>,
+    state: &mut State,
+    cx: &ShareContext,
+) {
+    if hash.is_ordered()
+        && state.parked.count(Reason::Delayed) > 0
+        && let Some(previous) = state.parked.last_before(hash, offset)
+        && !state.parked.has_failure(previous)
+        && state.parked.reason(previous) == Some(Reason::Delayed)
+    {
+        list(previous, hash, key, state, cx);
+    }
+}
+
+/// Lists the delayed message at `offset`.
+pub fn list(offset: u64, hash: KeyHash, key: Option<&[u8]>, state: &mut State, cx: &ShareContext) {
+    // Under `corelog.order=partition`, `key` may belong to another message.
+    let key = if hash == KeyHash::PARTITION {
+        None
+    } else {
+        key
+    };
+    let listed = PausedKey::new(key.map(listed_key), offset, cx.now.wall.0);
+    state.write(Entry::LastFailure(listed));
+}
