@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use corelog_batch::BatchBuilder;
+use corelog_engine::batch_validation::VerifiedBatches;
 use corelog_engine::controller::{
     BrokerStart, SubscriptionRequest, TopicDefaults, TopicRequest, create_dead_letter_topic,
     create_topic, start_broker, subscribe,
@@ -10,12 +12,12 @@ use corelog_engine::controller::{
 use corelog_engine::core_state::CoreSettings;
 use corelog_engine::disk::DiskRequest;
 use corelog_engine::effect::{CallId, Event};
-use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId, PartitionId};
+use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId, PartitionId, PartitionIndex};
 use corelog_engine::limits::BLOCK_BYTES;
 use corelog_engine::log::IssuedRequest;
 use corelog_engine::metadata::{Image, MetadataRecord};
-use corelog_engine::request::{Request, RequestId, RequestResult};
-use corelog_engine::share::SubscriptionKind;
+use corelog_engine::request::{Publish, Request, RequestId, RequestResult, Response};
+use corelog_engine::share::{LeaseRequest, ShareFetch, SubscriptionKind};
 use corelog_engine::tenant::DEFAULT_TENANT;
 use corelog_engine::time::{Monotonic, Now, Wall};
 use corelog_runtime::FilledBuffer;
@@ -84,8 +86,25 @@ impl Cluster {
         Self::with_topic(scenario, Vec::new(), Disk::default)
     }
 
-    /// Like [`Self::start`], with these settings of the topic.
-    pub fn with_topic(
+    /// One core whose disk keeps its contents, without clients. `order` is the topic's `corelog.order`.
+    pub fn for_delivery(partitions: u32, order: &str) -> Self {
+        let scenario = Scenario {
+            brokers: 1,
+            cores: 1,
+            partitions,
+            rate: 0,
+            producers: 0,
+            linger_us: 0,
+            consumers: 0,
+            commit_window_us: 0,
+            warm_up_records: 0,
+            records: 0,
+        };
+        let configs = vec![("corelog.order".into(), Some(order.into()))];
+        Self::with_topic(scenario, configs, Disk::with_contents)
+    }
+
+    fn with_topic(
         scenario: Scenario,
         configs: Vec<(String, Option<String>)>,
         new_disk: fn() -> Disk,
@@ -230,6 +249,52 @@ impl Cluster {
         (source, PartitionId { topic, ..source })
     }
 
+    /// The publish of a batch, whose keys count as those of `partition`.
+    pub fn publish_request(&self, partition: u32, mut batch: BatchBuilder) -> Request {
+        let topic = self.image.topic_named(DEFAULT_TENANT, TOPIC).unwrap();
+        Request::Publish(Publish {
+            partition: PartitionId {
+                topic: topic.id,
+                partition: PartitionIndex(partition),
+            },
+            batches: VerifiedBatches::from_internal(batch.build().unwrap().freeze()),
+            leader_epoch: None,
+            deadline: self.now().monotonic.plus_ms(30_000),
+            follows_rejected: false,
+            ignores_min_insync: false,
+            transaction: None,
+            serial: None,
+            key_check: topic
+                .key_routing()
+                .map(|routing| routing.check_placed(partition, [].into_iter())),
+        })
+    }
+
+    /// A fetch that waits five seconds for messages, and leases them for 30.
+    pub fn fetch_request(
+        &self,
+        logs: Vec<PartitionId>,
+        messages_max: u32,
+        run_max: u32,
+    ) -> Request {
+        Request::ShareFetch(ShareFetch {
+            logs,
+            lease: Some(LeaseRequest {
+                messages_max,
+                bytes_max: 50 << 20,
+                lease_ms: 30_000,
+                session: None,
+                is_combined: false,
+                messages_extra: 0,
+                run_max,
+            }),
+            wait_until: self.now().monotonic.plus_ms(5_000),
+            worker: None,
+            is_watch: false,
+            is_memberless: false,
+        })
+    }
+
     /// Sends a client's request to the leader of its partition.
     pub fn send(&mut self, request: Request) -> RequestId {
         self.deliver(ONE_WAY_US, request)
@@ -250,7 +315,7 @@ impl Cluster {
         id
     }
 
-    fn new_ids(&self) -> impl FnMut() -> [u8; 16] + use<> {
+    pub fn new_ids(&self) -> impl FnMut() -> [u8; 16] + use<> {
         let mut ids = (self.insertions << 16..).map(id);
         move || ids.next().unwrap()
     }
@@ -403,12 +468,21 @@ impl Cluster {
             Output::Propose(record) => self.commit(&record),
             Output::Reply(id, result) => match self.calls.remove(&id) {
                 Some((caller, id)) => {
+                    if let Ok(Response::Fetched(parts)) = &result {
+                        let batches = parts
+                            .iter()
+                            .flat_map(|part| &part.result)
+                            .flat_map(|fetched| &fetched.batches);
+                        counts.fetched_bytes +=
+                            batches.map(|batch| batch.len() as u64).sum::<u64>();
+                    }
                     let input = Input::Engine(Event::Response { id, result });
                     self.schedule(0, Scheduled::Core(caller, input));
                 }
                 None => self.schedule(ONE_WAY_US, Scheduled::Reply(id, result)),
             },
             Output::Call(call, request) => {
+                counts.share_calls += u64::from(matches!(*request, Request::Share(..)));
                 let id = self.deliver(0, *request);
                 self.calls.insert(id, (index, call));
             }
@@ -421,7 +495,7 @@ impl Cluster {
         }
     }
 
-    fn commit(&mut self, record: &MetadataRecord) {
+    pub fn commit(&mut self, record: &MetadataRecord) {
         if self.image.apply(record).is_ok() {
             for index in 0..self.cores.len() {
                 self.schedule(

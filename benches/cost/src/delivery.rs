@@ -5,22 +5,22 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use corelog_batch::{BatchBuilder, BatchOptions, Codec};
-use corelog_engine::batch_validation::VerifiedBatches;
+
 use corelog_engine::ids::{Offset, PartitionId};
-use corelog_engine::request::{Publish, Request, RequestId, Response};
+use corelog_engine::request::{Request, RequestId, Response};
 use corelog_engine::share::{
-    ErrorClass, Failure, Holder, LeaseRequest, Leased, Outcome, Settlement, ShareAction, ShareFetch,
+    ErrorClass, Failure, Holder, Leased, Outcome, Settlement, ShareAction,
 };
 use corelog_engine::time::Monotonic;
 use corelog_tuning::workload::splitmix64;
 
 use crate::cluster::Cluster;
-use crate::disk::Disk;
-use crate::{RECORD_BYTES, Scenario};
+
+use crate::RECORD_BYTES;
 
 const FETCH_MESSAGES: u32 = 500;
 const BATCH_MESSAGES: u64 = 100;
-const LEASE_MS: u32 = 30_000;
+
 /// The interval at which the clients act, and at which a stream publishes a batch.
 const STEP_US: u64 = 2_000;
 /// A drain that takes longer is stuck.
@@ -140,7 +140,7 @@ enum Worker {
 struct Run {
     situation: Situation,
     cluster: Cluster,
-    source: PartitionId,
+
     log: PartitionId,
     /// By offset.
     keys: Vec<u64>,
@@ -210,25 +210,11 @@ impl Situation {
 
 impl Run {
     fn start(situation: Situation) -> Self {
-        let scenario = Scenario {
-            brokers: 1,
-            cores: 1,
-            partitions: 1,
-            rate: 0,
-            producers: 0,
-            linger_us: 0,
-            consumers: 0,
-            commit_window_us: 0,
-            warm_up_records: 0,
-            records: 0,
-        };
-        let configs = vec![("corelog.order".into(), Some("key".into()))];
-        let mut cluster = Cluster::with_topic(scenario, configs, Disk::with_contents);
-        let (source, log) = cluster.subscribe("workers");
+        let mut cluster = Cluster::for_delivery(1, "key");
+        let (_, log) = cluster.subscribe("workers");
         Self {
             situation,
             cluster,
-            source,
             log,
             keys: Vec::new(),
             unfinished: BTreeMap::new(),
@@ -275,26 +261,14 @@ impl Run {
             self.keys.push(key);
             self.unfinished.entry(key).or_default().push_back(offset);
         }
-        let batch = builder.build().unwrap().freeze();
-        self.published_bytes += batch.len() as u64;
-        let topic = self.cluster.image().topic(self.source.topic).unwrap();
-        // Every key belongs to the only partition.
-        let key_check = topic.key_routing().unwrap().check_placed(0, [].into_iter());
+        let request = self.cluster.publish_request(0, builder);
+        if let Request::Publish(publish) = &request {
+            self.published_bytes += publish.batches.bytes().len() as u64;
+        }
         let cluster = &mut self.cluster;
         self.publishes
             .retain(|id| cluster.take_reply(*id).map(Result::unwrap).is_none());
-        let id = cluster.send(Request::Publish(Publish {
-            partition: self.source,
-            batches: VerifiedBatches::from_internal(batch),
-            leader_epoch: None,
-            deadline: now.monotonic.plus_ms(30_000),
-            follows_rejected: false,
-            ignores_min_insync: false,
-            transaction: None,
-            serial: None,
-            key_check: Some(key_check),
-        }));
-        self.publishes.push(id);
+        self.publishes.push(cluster.send(request));
     }
 
     fn advance(&mut self, worker: Worker) -> Worker {
@@ -324,22 +298,10 @@ impl Run {
 
     fn fetch(&mut self) -> RequestId {
         self.round_trips += 1;
-        self.cluster.send(Request::ShareFetch(ShareFetch {
-            logs: vec![self.log],
-            lease: Some(LeaseRequest {
-                messages_max: FETCH_MESSAGES,
-                bytes_max: 50 << 20,
-                lease_ms: LEASE_MS,
-                session: None,
-                is_combined: false,
-                messages_extra: 0,
-                run_max: FETCH_MESSAGES,
-            }),
-            wait_until: self.cluster.now().monotonic.plus_ms(5_000),
-            worker: None,
-            is_watch: false,
-            is_memberless: false,
-        }))
+        let request = self
+            .cluster
+            .fetch_request(vec![self.log], FETCH_MESSAGES, FETCH_MESSAGES);
+        self.cluster.send(request)
     }
 
     fn on_fetched(&mut self, leased: Option<Leased>) -> Worker {

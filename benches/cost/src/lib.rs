@@ -18,11 +18,13 @@ mod delivery;
 mod disk;
 mod meter;
 mod report;
+mod shapes;
 
 use cluster::Cluster;
 pub use delivery::{DeliveryReport, SITUATIONS, Situation};
 use meter::Profile;
 pub use report::{Counts, Report};
+pub use shapes::{SHAPES, Shape};
 
 /// The size of a record's value, in bytes.
 pub const RECORD_BYTES: usize = 1_000;

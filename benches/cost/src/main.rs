@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use clap::Parser;
-use corelog_cost::{SITUATIONS, Scenario};
+use corelog_cost::{SHAPES, SITUATIONS, Scenario};
 
 /// Tells the process that it runs under callgrind.
 const PROFILED_VARIABLE: &str = "CORELOG_COST_PROFILED";
@@ -98,6 +98,14 @@ fn print_delivery_table(messages: u64) {
         println!(
             "| {} | {:.2} | {:.2} | {:.3} |",
             situation.name, report.read, report.written, report.round_trips
+        );
+    }
+    println!("\n| shape | messages | cost | with ten times as many |\n| --- | --- | --- | --- |");
+    for shape in SHAPES {
+        let [usual, large] = [1, 10].map(|factor| (shape.cost)(factor * shape.messages));
+        println!(
+            "| {} | {} | {usual:.2} | {large:.2} |",
+            shape.name, shape.messages
         );
     }
 }

@@ -16,6 +16,10 @@ pub struct Counts {
     pub disk_bytes: u64,
     /// The bytes that were read from a disk, in whole blocks.
     pub disk_read_bytes: u64,
+    /// The bytes that retry logs have fetched from any log.
+    pub fetched_bytes: u64,
+    /// The requests of retry logs to each other.
+    pub share_calls: u64,
     /// Replication messages sent.
     pub peer_messages: u64,
     /// Messages sent to other cores of the same broker, including responses.
@@ -33,6 +37,8 @@ impl Counts {
         self.disk_writes += other.disk_writes;
         self.disk_bytes += other.disk_bytes;
         self.disk_read_bytes += other.disk_read_bytes;
+        self.fetched_bytes += other.fetched_bytes;
+        self.share_calls += other.share_calls;
         self.peer_messages += other.peer_messages;
         self.core_messages += other.core_messages;
         self.wakeups += other.wakeups;

@@ -1,6 +1,6 @@
 //! Checks the counts of small clusters against a budget. Each partition has the load that it has at the target rate.
 
-use corelog_cost::{Report, SITUATIONS, Scenario};
+use corelog_cost::{Report, SHAPES, SITUATIONS, Scenario};
 
 const SMALL: Scenario = Scenario {
     brokers: 3,
@@ -174,6 +174,30 @@ fn even_situations_of_delivery_stay_within_their_budgets() {
 #[test]
 fn odd_situations_of_delivery_stay_within_their_budgets() {
     assert_delivery_budgets(1);
+}
+
+/// The highest cost of each of the [`SHAPES`], at its usual size and at ten times that.
+const SHAPE_BUDGETS: [f64; SHAPES.len()] = [1.5, 1.5, 600.0, 1_500.0, 1.2, 6.0, 24.0];
+
+fn assert_shape_budgets(factor: u64) {
+    for (shape, budget) in SHAPES.iter().zip(SHAPE_BUDGETS) {
+        let cost = (shape.cost)(factor * shape.messages);
+        println!("{}: {cost:.2}", shape.name);
+        assert!(cost <= budget, "{}: {cost} exceeds {budget}", shape.name);
+    }
+}
+
+#[test]
+fn shapes_of_delivery_stay_within_their_budgets() {
+    assert_shape_budgets(1);
+}
+
+#[test]
+fn long_shapes_of_delivery_stay_within_the_same_budgets() {
+    if std::env::var_os("CORELOG_LONG").is_none_or(|value| value != "1") {
+        return println!("skipped: shapes at ten times their size (set CORELOG_LONG=1)");
+    }
+    assert_shape_budgets(10);
 }
 
 #[test]

@@ -145,6 +145,7 @@ impl History {
                     .dead_letters_of(offset)
                     .any(|letter| is_match(letter.redrives))
                 && self.skipped_us(offset).is_none()
+                && offset >= self.purge_end
                 && self.resets.is_empty()
             {
                 return Err(self.unfinished(REDRIVES, offset));

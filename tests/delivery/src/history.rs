@@ -322,6 +322,8 @@ pub struct History {
     pub resets: Vec<Reset>,
     /// The confirmed purges: when each was confirmed, and the end of its offsets.
     pub purges: Vec<(u64, u64)>,
+    /// The highest end of any purge that was requested.
+    pub purge_end: u64,
     /// The redrives.
     pub redrives: Vec<Redrive>,
     /// The corrections. For a shadow group, those of the group whose dead letters it receives.

@@ -177,7 +177,7 @@ impl History {
         let deliveries = self
             .deliveries_of(offset)
             .filter(|delivery| delivery.span.end_us >= since_us);
-        // A retried message has a copy in the retry log, so neither retention nor compaction removes it.
+        // A retried message has a copy in the retry log, so only a purge removes it.
         let is_parked = |delivery: &Delivery| {
             delivery.message.attempt > 1
                 && self.resets_since(delivery.span.start_us).next().is_none()
@@ -190,7 +190,9 @@ impl History {
                 && reset.offset <= offset
                 && !earlier.any(|delivery| delivery.span.end_us < reset.span.start_us)
         });
-        if is_removed && (may_reappear || !deliveries.clone().any(is_parked)) {
+        if is_removed
+            && (may_reappear || offset < self.purge_end || !deliveries.clone().any(is_parked))
+        {
             return Some(0);
         }
         let resets = self

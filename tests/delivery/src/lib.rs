@@ -61,8 +61,8 @@ pub const LOSSES: &str = "a lost message is counted";
 pub const LANES: &str = "the messages behind a failed one are delivered";
 /// Invariant 4.
 pub const GAPS: &str = "a key does not resume by itself after a lost message";
-/// Neither from a buffer nor from a lane.
-pub const PURGES: &str = "a purged message is not delivered for the first time";
+/// Neither from a buffer, from a lane nor as a retry.
+pub const PURGES: &str = "a purged message is delivered only by a redrive";
 /// Unless a reset or a redrive brings it back.
 pub const SKIPS: &str = "a skipped or canceled message is not delivered";
 /// Compaction keeps it for the group.

@@ -144,7 +144,7 @@ impl History {
         }
         let mut purges = self.purges.iter();
         let is_purged = purges.any(|(at_us, end)| *at_us < delivery.span.start_us && offset < *end);
-        ensure(message.attempt > 1 || !is_purged, PURGES, details)?;
+        ensure(message.redrives > 0 || !is_purged, PURGES, details)?;
         let mut skips = self.skips.values();
         let is_skipped = skips
             .any(|skip| skip.offset == Some(offset) && skip.span.end_us < delivery.span.start_us);

@@ -59,7 +59,7 @@ fn replay(
     apply(&header, &batch)
 }
 
-/// The progress, a leased run, a parked message, a chunk and the start of a snapshot.
+/// The progress, a leased run, a parked message, a chunk, the start of a snapshot, and the sets of format 2.
 fn retry_samples() -> Vec<Vec<u8>> {
     const FORMAT_VERSION: u8 = 1;
     let lease = (
@@ -101,6 +101,13 @@ fn retry_samples() -> Vec<Vec<u8>> {
     for sample in &mut samples {
         sample[0] = FORMAT_VERSION;
     }
+    let offsets = [11, 3, 4];
+    let sets = [
+        encode(&(22, [(offsets, [7, 8], 100, 1_000)]), 0),
+        encode(&(23, (lease, offsets)), 0),
+        encode(&(24, (1, (1, None::<u8>, 0, offsets))), 0),
+    ];
+    samples.extend(sets.map(|entry| [&[2], &entry[..]].concat()));
     samples
 }
 

@@ -78,6 +78,7 @@ const AREAS: &[Area] = &[
             "moved slot",
             "rejected moved key",
             "draining",
+            "upgrade",
             "held key",
             "delivery of a moved key",
             "assignment of an added partition",

@@ -585,7 +585,7 @@ fn redrive_respects_rates_pauses_and_congestion() {
     world.subscription.redrives[0].state = RedriveState::Paused;
     assert_eq!(world.redrive(redrives, 1_000).0.len(), 0);
     world.start_redrive(topic, 10_000, None);
-    assert!((200..=250).contains(&world.redrive(redrives, 200).0.len()));
+    assert!(world.redrive(redrives, 50).0.len() >= 390);
 }
 
 #[test]

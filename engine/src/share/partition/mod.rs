@@ -342,7 +342,8 @@ impl SharePartition {
             };
         }
         StateSize {
-            live_bytes: self.state.memory_bytes() as u64,
+            // A settlement is much smaller in the log than in memory.
+            live_bytes: (self.state.memory_bytes() - self.state.recent.memory_bytes / 8 * 7) as u64,
             growth_bytes_min: settings.snapshot_bytes,
         }
     }

@@ -78,6 +78,7 @@ pub struct Window {
     keys: HashMap<KeyHash, Queues, ahash::RandomState>,
     /// The turn and the offset of each ordered row that is ready, and of some that were.
     turns: VecDeque<(u64, u64)>,
+    /// The turns of ordered rows are even, and those of unordered ones odd.
     last_turn: u64,
     grants: BTreeMap<u64, Grant>,
     deadlines: BTreeSet<(Monotonic, u64)>,
@@ -323,7 +324,7 @@ impl Window {
                 return;
             }
             (Phase::Pending, _) if row.key.is_ordered() => (Status::Waiting, 0),
-            (Phase::Pending, _) => (Status::Ready(self.last_turn), 0),
+            (Phase::Pending, _) => (Status::Ready(self.last_turn + 1), 0),
             (Phase::Leased(lease), _) => (Status::Leased(self.join(lease, offset)), lease.attempt),
             (Phase::Failed(delivery), _) => (Status::Failed, delivery.lease.attempt),
         };
@@ -440,7 +441,7 @@ impl Window {
         };
         let status = match slot.status {
             Status::Waiting if is_ready => {
-                self.last_turn += 1;
+                self.last_turn += 2;
                 self.turns.push_back((self.last_turn, offset));
                 Status::Ready(self.last_turn)
             }

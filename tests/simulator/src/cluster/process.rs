@@ -88,7 +88,12 @@ impl World {
             cores: broker.cores,
             addresses: Vec::new(),
         };
-        let records = start_broker(&self.consensus.image, &start);
+        let mut records = start_broker(&self.consensus.image, &start);
+        if let Ok(records) = &mut records
+            && self.plan.delivery.upgrade_one_in > 0
+        {
+            records.retain(|record| !matches!(record, MetadataRecord::FeatureLevel { .. }));
+        }
         assert!(records.is_ok(), "broker registration rejected: {records:?}");
         match self
             .consensus

@@ -101,12 +101,15 @@ fn added_partition_waits_for_a_source_that_is_not_ordered_yet() {
     let mut source = World::new(Contract::DeadLetter);
     source.publish("a");
     let [leased] = source.expect([0]);
+    // The rows keep their order for as long as nothing can be written.
+    source.is_congested = true;
     source.set_contract(Contract::PauseKey);
     let mut topic = Topic::new(source);
     topic.grow();
     topic.partitions[1].publish("ab");
     assert!(topic.drain(1).is_empty());
 
+    topic.partitions[0].is_congested = false;
     topic.partitions[0].settle([&leased], release());
     topic.partitions[0].run();
     assert_eq!(topic.drain(1), [1]);

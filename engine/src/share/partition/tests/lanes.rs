@@ -110,7 +110,7 @@ fn stopped_group_that_retention_overtakes_waits_unless_the_topic_continues() {
 }
 
 #[test]
-fn purge_removes_undelivered_messages_and_is_not_a_gap() {
+fn purge_removes_waiting_messages_and_retries_and_is_not_a_gap() {
     for contract in CONTRACTS {
         let mut world = World::new(contract);
         world.policy.waits_at_gap = true;
@@ -125,10 +125,43 @@ fn purge_removes_undelivered_messages_and_is_not_a_gap() {
         world.handle(ShareAction::Purge(Offset(7), None)).unwrap();
         world.settle(&returned, Outcome::Return);
         world.sleep(60_000);
-        assert_eq!(world.drain(Outcome::Ack), [0, 7], "{contract:?}");
+        assert_eq!(world.drain(Outcome::Ack), [7], "{contract:?}");
         let status = world.status();
-        assert_eq!((status.totals.expired, status.unfinished), (6, 0));
+        assert_eq!((status.totals.expired, status.unfinished), (7, 0));
     }
+}
+
+#[test]
+fn message_that_is_purged_during_its_lease_is_not_retried_but_a_dead_letter_can_be_redriven() {
+    let mut world = World::new(Contract::PauseKey);
+    world.publish("ab");
+    let [dead, retried] = world.expect([0, 1]);
+    world.settle([&dead], reject());
+    world.settle([&retried], release());
+    world.sleep(1_000);
+    let [retried] = world.expect([1]);
+    world.source.start = 2;
+    world.handle(ShareAction::Purge(Offset(2), None)).unwrap();
+    world.settle([&retried], release());
+    world.start_redrive();
+    world.sleep(5_000);
+    let redriven = world.expect([0]);
+    world.settle(&redriven, release());
+    world.sleep(5_000);
+    assert_eq!(world.drain(Outcome::Ack), [0]);
+    assert_eq!(world.status().unfinished, 0);
+}
+
+#[test]
+fn messages_of_any_number_of_paused_keys_are_counted() {
+    let mut world = World::new(Contract::PauseKey);
+    world.publish_delayed((0..6_000_u32).map(|number| (format!("{}", number % 2_000), 0)));
+    world.drain(reject());
+    assert_eq!(world.status().paused_messages, 6_000);
+    world.sleep(2_000);
+    world.skip("7").unwrap();
+    world.fail_over();
+    assert_eq!(world.status().paused_messages, 5_997);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Changes of `corelog.order` while a group has unfinished messages.
+//! Changes of `corelog.order` and of the retry settings while a group has unfinished messages.
 
 use super::*;
 
@@ -26,25 +26,58 @@ fn messages_that_were_read_ahead_get_the_new_order() {
 }
 
 #[test]
-fn nothing_is_leased_until_the_earlier_leases_have_ended() {
+fn earlier_leases_hold_back_only_their_keys() {
     let mut world = World::new(Contract::DeadLetter);
     world.publish("aaab");
     let leased = world.fetch(2);
     world.set_contract(Contract::PauseKey);
-    world.expect([]);
-    assert_eq!(world.status().stall, Some(Stall::OrderChange));
+    let other = world.expect([3]);
+    assert_eq!(world.status().stall, None);
+    world.settle(&other, Outcome::Ack);
+    world.fail_over();
     // The earlier leases keep their contract.
     world.settle(&leased[1..], Outcome::Ack);
-    world.fail_over();
     world.expect([]);
 
     world.sleep(LEASE_MS);
-    world.expect([3]);
     world.sleep(1_000);
     let [retried] = world.expect([0]);
     world.settle([&retried], Outcome::Ack);
     world.expect([2]);
-    assert_eq!(world.status().stall, None);
+}
+
+#[test]
+fn new_retry_settings_apply_to_waiting_retries_unless_a_worker_chose_the_delay() {
+    let mut world = World::new(Contract::PauseKey);
+    world.policy.backoff_ms = 3_600_000;
+    world.policy.backoff_max_ms = 3_600_000;
+    world.publish("ab");
+    let [first, chosen] = world.expect([0, 1]);
+    world.settle([&first], release());
+    world.settle([&chosen], nack(ErrorClass::Transient, Some(60_000)));
+    world.policy.backoff_max_ms = 1_000;
+    world.fail_over();
+    world.sleep(1_000);
+    let retried = world.expect([0]);
+    world.settle(&retried, release());
+
+    world.policy.attempts_max = 2;
+    world.sleep(1);
+    assert_eq!(world.dead_offsets(), [0]);
+    assert_eq!(world.dead_letters()[0].message.history.attempts, 2);
+}
+
+#[test]
+fn paused_keys_resume_once_the_topic_continues() {
+    let mut world = World::new(Contract::PauseKey);
+    world.publish("aa");
+    world.drain(reject());
+    world.sleep(2_000);
+    world.policy.pauses_after_last_attempt = false;
+    assert_eq!(world.drain(Outcome::Ack), [1]);
+    world.start_redrive();
+    world.sleep(1_000);
+    world.expect([0]);
 }
 
 #[test]
@@ -102,27 +135,29 @@ fn message_that_is_deleted_before_its_key_is_known_is_a_gap() {
 }
 
 #[test]
-fn message_that_is_deleted_while_leases_delay_the_change_is_a_gap() {
-    let mut world = World::new(Contract::DeadLetter);
+fn run_delays_the_change_and_a_message_that_is_deleted_meanwhile_is_a_gap() {
+    let mut world = World::new(Contract::PauseKey);
     world.policy.waits_at_gap = true;
-    world.publish("x");
-    let [leased] = world.expect([0]);
-    world.publish("a");
+    world.request.run_max = 2;
+    world.publish("xx");
+    let run = world.expect([0, 1]);
+    world.publish(".");
     world.publish("a");
     world.availability();
     world.sleep(1_000);
-    assert_eq!(world.status().unfinished, 3);
     world.fail_over();
-    world.source.start = 2;
-    world.set_contract(Contract::PauseKey);
-    world.sleep(1_000);
-    assert_eq!(world.status().totals.expired, 1);
-
-    world.settle([&leased], Outcome::Ack);
+    world.set_contract(Contract::PausePartition);
+    world.is_congested = true;
+    world.expect([]);
+    assert_eq!(world.status().stall, Some(Stall::OrderChange));
+    world.source.start = 3;
+    world.settle(&run, Outcome::Ack);
+    world.is_congested = false;
+    world.fail_over();
     world.expect([]);
     assert_eq!(world.status().stall, Some(Stall::Gap));
     world.handle(ShareAction::Skip(None, None)).unwrap();
-    world.expect([2]);
+    world.expect([3]);
 }
 
 #[test]
@@ -163,21 +198,13 @@ fn lane_is_delivered_in_its_order_before_the_change() {
 }
 
 #[test]
-fn paused_key_keeps_the_stricter_order_until_it_is_resumed() {
+fn paused_key_resumes_once_the_topic_is_unordered() {
     let mut world = World::new(Contract::PauseKey);
     world.publish("aa");
     world.drain(reject());
     world.set_contract(Contract::DeadLetter);
     world.publish("abb");
-    world.request.run_max = 10;
-    let [first] = world.expect([3]);
-    world.settle([&first], Outcome::Ack);
-    assert_eq!(world.drain(Outcome::Ack), [4]);
-
-    world.skip("a").unwrap();
-    assert_eq!(world.drain(Outcome::Ack), [1, 2]);
-    world.publish("aa");
-    world.expect([5, 6]);
+    world.expect([1, 2, 3, 4]);
 }
 
 #[test]

@@ -46,9 +46,30 @@ fn bad_messages_are_dead_lettered_once_the_outage_has_lasted_too_long() {
 
 #[test]
 fn run_of_bad_messages_does_not_stall_the_keys_behind_it() {
-    let mut world = with_keys(500);
-    work(&mut world, 60, 400);
+    let mut world = with_keys(1_100);
+    work(&mut world, 12, 1_000);
     assert_eq!(world.status().totals.acked, 100);
+}
+
+#[test]
+fn total_outage_copies_only_the_start_of_a_backlog() {
+    for keys in [20_u32, 20_000] {
+        let mut world = with_keys(20);
+        world.settings.outage_messages_max = 1_000;
+        world.settings.scan_records = 16;
+        work(&mut world, 1, u64::MAX);
+        for batch in 0..200_u32 {
+            world.publish_delayed(
+                (0..100_u32).map(|index| (((100 * batch + index) % keys).to_string(), 0)),
+            );
+        }
+        work(&mut world, 300, u64::MAX);
+        let status = world.status();
+        assert_eq!((status.stall, status.paused_keys), (Some(Stall::Outage), 0));
+        assert!(status.read_offset < Offset(10_000), "{status:?}");
+        work(&mut world, 30, 0);
+        assert!(world.status().totals.acked > 200);
+    }
 }
 
 #[test]

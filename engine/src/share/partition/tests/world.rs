@@ -7,10 +7,10 @@ use core::mem;
 use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, HeaderRef, headers};
 
 use super::*;
-use crate::controller::{TopicChange, TopicDefaults, change_topic};
+use crate::controller::{TopicChange, TopicDefaults, change_topic, start_broker};
 use crate::ids::PartitionIndex;
 use crate::invariants::CheckSchedule;
-use crate::metadata::Image;
+use crate::metadata::{FeatureLevel, Image, MetadataRecord};
 use crate::partition::operation::{
     Fetch, FetchRejection, Fetched, FetchedPartition, PartitionDescription,
 };
@@ -21,7 +21,7 @@ use crate::share::{
     ShareEffect, Subscription,
 };
 use crate::state_log::Snapshots;
-use crate::tests::metadata::{apply_all, create, image_with_broker, request, sequential_ids};
+use crate::tests::metadata::{BROKER, apply_all, create, request, sequential_ids, start};
 use crate::time::{Now, Wall};
 
 #[derive(Default)]
@@ -153,7 +153,22 @@ pub struct World {
 
 impl World {
     pub fn new(contract: Contract) -> Self {
-        let mut image = image_with_broker(1);
+        let mut world = Self::before_upgrade(contract);
+        world.finalize_upgrade();
+        world
+    }
+
+    pub fn finalize_upgrade(&mut self) {
+        let level = FeatureLevel::V0_2;
+        apply_all(&mut self.image, &[MetadataRecord::FeatureLevel { level }]);
+    }
+
+    /// A world at the feature level of version 0.1.0.
+    pub fn before_upgrade(contract: Contract) -> Self {
+        let mut image = Image::new();
+        let mut records = start_broker(&image, &start(BROKER, 1, 1)).unwrap();
+        records.retain(|record| !matches!(record, MetadataRecord::FeatureLevel { .. }));
+        apply_all(&mut image, &records);
         let mut ids = sequential_ids();
         create(&mut image, &request("orders", 1), &mut ids);
         create(&mut image, &request("dlq", 1), &mut ids);
@@ -252,7 +267,7 @@ impl World {
     pub fn enable_compaction(&mut self) {
         let source = self.image.topic(self.subscription.source).unwrap();
         let policy = [("cleanup.policy".into(), Some("compact".into()))];
-        let record = crate::metadata::MetadataRecord::TopicChanged {
+        let record = MetadataRecord::TopicChanged {
             topic: source.id,
             expected: source.tag(),
             settings: source.settings.with_configs(&policy).unwrap().0,
@@ -297,7 +312,7 @@ impl World {
         let slot_epoch = self.image.slot_map(topic).unwrap().epoch();
         for (index, offset) in (0..).zip(offsets) {
             let partition = PartitionIndex(index);
-            let record = crate::metadata::MetadataRecord::CutoverRecorded {
+            let record = MetadataRecord::CutoverRecorded {
                 source: PartitionId { topic, partition },
                 slot_epoch,
                 offset: Offset(*offset),

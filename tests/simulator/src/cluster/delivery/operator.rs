@@ -36,6 +36,12 @@ const PAGE_KEYS_MAX: u32 = 4;
 impl World {
     pub(in crate::cluster) fn run_operator(&mut self, client: usize) -> CheckResult {
         let plan = self.plan.delivery.clone();
+        if self.rng.one_in(plan.upgrade_one_in)
+            && let Some(level) = self.consensus.image.next_feature_level()
+        {
+            self.trace.cover_if(!self.shares.logs.is_empty(), "upgrade");
+            self.commit(MetadataRecord::FeatureLevel { level });
+        }
         let group = self.rng.pick(plan.groups);
         let logs = self.shares.logs_of(group);
         if logs.is_empty() {
@@ -75,6 +81,7 @@ impl World {
             && is_faulty
             && self.rng.one_in(10)
         {
+            self.shares.log(log).history.purge_end = end;
             let purge = ShareAction::Purge(Offset(end), None);
             self.send_action(client, (log, route), purge, Purpose::Purge(end));
         } else if group != SHADOW_GROUP

@@ -58,6 +58,8 @@ pub struct DeliveryPlan {
     pub repair_one_in: u64,
     /// One in N actions of the operator redrives a dead letter with a corrected value.
     pub correction_one_in: u64,
+    /// Unless this is zero, the cluster starts at the first feature level, and one in N actions of the operator raises it.
+    pub upgrade_one_in: u64,
     /// One in N actions of the operator pauses a group.
     pub pause_one_in: u64,
     /// One in N actions of the operator cancels a delayed message.
@@ -208,6 +210,9 @@ impl DeliveryPlan {
             cancel_one_in: u64::from(features.has(Feature::Delays)) * rng.pick(&[0, 5]),
             reset_one_in: u64::from(features.has(Feature::Resets)) * rng.pick(&[10, 30]),
             deletion_one_in: rng.pick(&[0, 0, 0, 20]),
+            // The first level has other defaults for transactions.
+            upgrade_one_in: u64::from(!features.has(Feature::Transactions))
+                * rng.pick(&[0, 0, 100, 400]),
         }
     }
 }
@@ -222,6 +227,7 @@ fn share_settings(rng: &mut Rng) -> ShareSettings {
         window_messages_max: rng.pick(&[2, 6, 64]),
         chunk_bytes: rng.pick(&[300, 2 << 10, 64 << 10]),
         outage_failures: rng.pick(&[2, 4]),
+        outage_messages_max: rng.pick(&[2, 1_000]),
         ready_messages: rng.pick(&[1, 256]),
         parked_max: rng.pick(&[3, 8, 1_000, 1_000]),
         dead_letters_pending_max: rng.pick(&[2, 1_000]),
