@@ -37,7 +37,7 @@ use crate::limits::{BATCH_BYTES_MAX, BATCH_DECOMPRESSED_BYTES_MAX, COPY_BYTES_MA
 use crate::log::{BatchBuffer, VerifiedBatch};
 use crate::metadata::placement::KeyChecker;
 use crate::metadata::slots::{KeyCheck, KeyRouting};
-use crate::metadata::{Setting, TimestampType, TopicSettings};
+use crate::metadata::{TimestampType, TopicSettings};
 use crate::mutations::{Rule, holds};
 use crate::producer::{BatchStart, RepeatedRecord, batch_producer};
 use crate::rejection::Rejection;
@@ -398,14 +398,14 @@ impl PublishRules {
         Self {
             batch_bytes_max: settings.max_message_bytes as usize,
             decompressed_bytes_max: BATCH_DECOMPRESSED_BYTES_MAX,
-            decompressed_record_bytes_max: settings.integer(Setting::MaxDecompressedBytes) as usize,
+            decompressed_record_bytes_max: settings.max_decompressed_bytes(),
             is_ordered: settings.contract().is_ordered(),
             batches_max: 1,
             received: now,
             timestamps_ms: match settings.timestamp_type {
                 TimestampType::CreateTime => (
-                    now_ms.saturating_sub(settings.integer(Setting::TimestampBeforeMaxMs)),
-                    now_ms.saturating_add(settings.integer(Setting::TimestampAfterMaxMs)),
+                    now_ms.saturating_sub(settings.timestamp_before_max_ms()),
+                    now_ms.saturating_add(settings.timestamp_after_max_ms()),
                 ),
                 TimestampType::LogAppendTime => Self::PERMISSIVE.timestamps_ms,
             },

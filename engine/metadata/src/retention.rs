@@ -2,7 +2,7 @@
 
 use corelog_base::ids::TopicId;
 
-use crate::{FeatureLevel, GroupSetting, Image, Setting, Topic, TopicSettings};
+use crate::{FeatureLevel, Image, Setting, Topic, TopicSettings};
 
 /// The retention of a default dead-letter topic: 14 days.
 pub const DEAD_LETTER_RETENTION_MS: u64 = 14 * 24 * 3_600_000;
@@ -21,10 +21,9 @@ impl Image {
 
     /// Whether a group has left it to its topics whether their retention waits for it.
     pub fn group_may_hold(&self, tenant: &str, group: &str) -> bool {
-        self.registry.tenant_named(tenant).is_some_and(|tenant| {
-            let config = self.group_config(tenant.id, group);
-            config.value(GroupSetting::RetentionWait) != Some("false")
-        })
+        self.registry
+            .tenant_named(tenant)
+            .is_some_and(|tenant| self.group_config(tenant.id, group).retention_wait())
     }
 
     /// Whether retention will wait from [`FeatureLevel::V0_2`] on for a group's messages in `topic`, and for their dead letters.
@@ -50,7 +49,7 @@ impl Topic {
     pub(crate) fn settings_after_upgrade(&self) -> Option<TopicSettings> {
         let settings = &self.settings;
         let is_dead_letter_topic = self.name.contains(".dlq")
-            && settings.integer(Setting::TimestampAfterMaxMs) == i64::MAX
+            && settings.timestamp_after_max_ms() == i64::MAX
             && (settings.retention_ms).is_none_or(|ms| ms >= DEAD_LETTER_RETENTION_MS);
         let wait = [(Setting::RetentionWait.name().into(), Some("true".into()))];
         let (changed, _) = is_dead_letter_topic

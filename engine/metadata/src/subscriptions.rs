@@ -20,11 +20,9 @@ use corelog_base::ids::{PartitionId, TenantId, TopicId};
 use corelog_base::rejection::{DetailedRejection, Rejection};
 
 use super::topic_name::{dead_letter_names, retry_topic_name};
-use super::{
-    GroupConfig, GroupConfigChange, GroupSetting, Image, STRING_BYTES_MAX, Setting, Topic,
-    TopicSettings,
-};
+use super::{GroupConfig, GroupConfigChange, Image, STRING_BYTES_MAX, Topic, TopicSettings};
 use crate::image::SubscriptionIndex;
+use crate::settings::{AfterLastAttempt, OnGap};
 use crate::share::{RetryPolicy, Subscription, SubscriptionKind};
 use crate::tenant::Quota;
 
@@ -133,37 +131,32 @@ impl Image {
         let source = self.topic(subscription.source)?;
         let tenant = self.registry.tenant_named(&source.tenant)?;
         let config = self.group_config(tenant.id, &subscription.group);
-        // `None` for a negative number, which means "no limit".
-        let value = |overrides: &[GroupSetting], setting| {
-            let explicit = overrides
-                .iter()
-                .find_map(|group_setting| config.explicit(*group_setting));
-            u64::try_from(explicit.unwrap_or_else(|| source.settings.integer(setting))).ok()
-        };
-        let attempts = [
-            GroupSetting::RetryMaxAttempts,
-            GroupSetting::DeliveryCountLimit,
-        ];
-        let rate = value(
-            &[GroupSetting::DeadLettersPerMinuteMax],
-            Setting::DeadLettersPerMinuteMax,
-        );
+        let topic = &source.settings;
+        let attempts_max = config
+            .retry_max_attempts()
+            .or(config.delivery_count_limit());
         Some(RetryPolicy {
-            contract: source.settings.contract(),
-            pauses_after_last_attempt: source.settings.pauses_after_last_attempt(),
-            waits_at_gap: source.settings.waits_at_gap(),
-            outage_ms_max: value(&[GroupSetting::OutageMaxMs], Setting::OutageMaxMs)?,
-            is_paused: config.value(GroupSetting::Paused) == Some("true"),
-            attempts_max: value(&attempts, Setting::RetryMaxAttempts)? as u32,
-            backoff_ms: value(&[GroupSetting::RetryBackoffMs], Setting::RetryBackoffMs)?,
-            backoff_max_ms: value(
-                &[GroupSetting::RetryBackoffMaxMs],
-                Setting::RetryBackoffMaxMs,
-            )?,
-            deadline_ms: value(&[GroupSetting::RetryDeadlineMs], Setting::RetryDeadlineMs),
+            contract: topic.contract(),
+            pauses_after_last_attempt: topic.contract().is_ordered()
+                && topic.after_last_attempt() == AfterLastAttempt::Pause,
+            waits_at_gap: topic.on_gap() == OnGap::Wait,
+            outage_ms_max: config.outage_max_ms().unwrap_or(topic.outage_max_ms()),
+            is_paused: config.is_paused(),
+            attempts_max: attempts_max.unwrap_or(topic.retry_max_attempts()),
+            backoff_ms: config
+                .retry_backoff_ms()
+                .unwrap_or(topic.retry_backoff_ms()),
+            backoff_max_ms: config
+                .retry_backoff_max_ms()
+                .unwrap_or(topic.retry_backoff_max_ms()),
+            deadline_ms: config
+                .retry_deadline_ms()
+                .unwrap_or(topic.retry_deadline_ms()),
             lease_ms: config.lease_ms(),
-            lease_total_ms_max: value(&[GroupSetting::LeaseMaxMs], Setting::LeaseMaxMs)?,
-            dead_letters_per_minute_max: rate.map(|rate| rate as u32),
+            lease_total_ms_max: config.lease_max_ms().unwrap_or(topic.lease_max_ms()),
+            dead_letters_per_minute_max: config
+                .dead_letters_per_minute_max()
+                .unwrap_or(topic.dead_letters_per_minute_max()),
             dead_letter_topic: match config.dead_letter_topic() {
                 Some(name) => name.into(),
                 None => self.default_dead_letter_topic(source, &subscription.group),

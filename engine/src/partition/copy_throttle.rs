@@ -12,11 +12,11 @@
 //! 3. A copy takes no share while its partition has no leader or one of its two brokers is down.
 
 use alloc::collections::BTreeMap;
-use alloc::format;
 use alloc::vec::Vec;
 
 use crate::ids::{BrokerId, LogId, PartitionId};
-use crate::metadata::{Applied, ClusterSetting, Image, Partition, Setting, VoterSet};
+use crate::metadata::settings::ReplicaList;
+use crate::metadata::{Applied, ClusterSetting, Image, Partition, VoterSet};
 use crate::time::Monotonic;
 
 /// Copies slow down once publishes take this multiple of their usual time, plus [`LATENCY_SLACK_US`].
@@ -181,10 +181,7 @@ impl CopyThrottle {
         // Kafka's rate applies to the replicas that the topic lists (KIP-73).
         let share = |broker: BrokerId, counts: &BTreeMap<BrokerId, u64>, kafka_rate, list| {
             let config = image.config_of(broker);
-            let is_listed = |_: &u64| {
-                let pair = format!("{}:{broker}", id.partition);
-                settings.list(list).any(|item| item == "*" || item == pair)
-            };
+            let is_listed = |_: &u64| ReplicaList::contains(list, id, broker);
             let rate = config.get::<u64>(kafka_rate).filter(is_listed);
             let rate = rate.unwrap_or_else(|| {
                 config
@@ -197,13 +194,13 @@ impl CopyThrottle {
             partition.leader,
             &self.outgoing,
             ClusterSetting::LeaderThrottledRate,
-            Setting::LeaderThrottledReplicas,
+            settings.throttled_leaders(),
         );
         let received = share(
             learner.broker,
             &self.incoming,
             ClusterSetting::FollowerThrottledRate,
-            Setting::FollowerThrottledReplicas,
+            settings.throttled_followers(),
         );
         let factor = self
             .yield_factor(self.recent_latency_us, now)

@@ -80,7 +80,7 @@ use crate::context::{Context, Environment};
 use crate::ids::{IncarnationId, LeaderEpoch, Offset, PartitionId};
 use crate::invariants::{Checker, invariant};
 use crate::log::{BatchChunks, Log, LogError, LogSettings};
-use crate::metadata::{Setting, TopicSettings};
+use crate::metadata::TopicSettings;
 use crate::mutations::{Rule, holds};
 use crate::partition::operation::PartitionDescription;
 use crate::producer::ProducerTable;
@@ -156,10 +156,7 @@ pub fn log_settings(settings: &TopicSettings, internal: bool, base: &LogSettings
         settings.local_retention()
     };
     let (segment_ms, segment_jitter_ms) = if internal {
-        (
-            settings.roll_ms(),
-            settings.integer(Setting::SegmentJitterMs) as u64,
-        )
+        (settings.roll_ms(), settings.segment_jitter_ms())
     } else {
         settings.roll_and_jitter_ms()
     };

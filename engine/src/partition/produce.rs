@@ -15,7 +15,7 @@ use crate::context::{Acknowledgment, Context, Environment};
 use crate::ids::{Offset, PartitionId, RequestId, TopicId};
 use crate::invariants::{Checker, invariant};
 use crate::limits::{PUBLISHES_WAITING_PER_PARTITION_MAX, STAGED_BYTES_PER_PARTITION_MAX};
-use crate::metadata::{Durability, Setting, TimestampType, TopicSettings};
+use crate::metadata::{Durability, TimestampType, TopicSettings};
 use crate::mutations::{Rule, holds};
 use crate::partition::operation::{Published, StageTimes};
 use crate::producer::{BatchMetadata, BatchStart, RepeatedRecord, SequenceCheck};
@@ -113,7 +113,7 @@ impl Publishes {
             pending: VecDeque::new(),
             timestamp_type: settings.timestamp_type,
             durability: settings.durability,
-            min_insync: settings.integer(Setting::MinInsyncReplicas) as usize,
+            min_insync: settings.min_insync_replicas(),
             mirror_source: settings.mirror_source(),
         }
     }

@@ -10,7 +10,7 @@ use crate::ids::{LeaderEpoch, Offset, PartitionId};
 use crate::limits::RetentionLimits;
 use crate::log::ClosedSegment;
 use crate::log::RetentionBounds;
-use crate::metadata::{MetadataRecord, RemoteChange, RemoteLog, Setting};
+use crate::metadata::{MetadataRecord, RemoteChange, RemoteLog};
 use crate::mutations::{Rule, holds};
 use crate::partition::operation::RemoteDescription;
 use crate::rejection::Rejection;
@@ -44,7 +44,7 @@ impl Tiering {
         let settings = &env.image.topic(id.topic)?.settings;
         let tiering = Self {
             is_enabled: settings.is_tiered(),
-            copies: settings.is_tiered() && !settings.flag(Setting::RemoteCopyDisable),
+            copies: settings.is_tiered() && !settings.is_remote_copy_disabled(),
             retention: settings.retention(),
             remote: env.image.remote_log(id),
         };

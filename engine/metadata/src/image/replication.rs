@@ -83,7 +83,7 @@ impl Topic {
     pub fn lowest_durability(&self) -> Durability {
         let wants_replicas = self.internal
             || self.settings.explicit.contains(Setting::Durability)
-            || self.settings.integer(Setting::MinInsyncReplicas) > 1;
+            || self.settings.min_insync_replicas() > 1;
         if wants_replicas {
             self.settings.durability
         } else {

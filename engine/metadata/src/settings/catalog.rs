@@ -1,4 +1,4 @@
-//! The name, valid values, default and description of every topic setting.
+//! The table of topic settings, whose rows [`super::row`] explains, and the domains of all settings.
 //!
 //! Names, types and defaults are those of Apache Kafka 4.4, except for the default of `retention.ms` and the settings that start with `corelog.`.
 //!
@@ -11,19 +11,23 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use corelog_base::ids;
 use corelog_base::limits::{
     BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, DELAY_MS_MAX, LEASE_MS, SEGMENT_BYTES_DEFAULT,
     SETTING_VALUE_BYTES_MAX, TIMESTAMP_AHEAD_MS_DEFAULT,
 };
-use corelog_batch::payload::parse_hex;
+use corelog_base::rejection::DetailedRejection;
+use corelog_batch::{Codec, payload::parse_hex};
 
 use self::Domain::{
     Choice, Disabled, EnabledFlag, Flag, Integer, LogFilter, Policies, Ratio, Replicas,
     StartPosition, Text, TopicId, TopicName, Zone,
 };
-use super::group::start_position;
+use super::row::{Value, rows};
 use super::{
-    NEW_TOPIC_RETENTION_MS, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SEGMENT_MS_DEFAULT, SettingKind,
+    AfterLastAttempt, CleanupPolicy, Contract, Durability, NEW_TOPIC_RETENTION_MS, OnGap,
+    ReplicaList, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN, SEGMENT_MS_DEFAULT, SettingKind,
+    TimestampType, TopicSettings, invalid,
 };
 use crate::STRING_BYTES_MAX;
 use crate::topic_name::check_topic_name;
@@ -61,7 +65,7 @@ pub enum Domain {
     Replicas,
     /// The name of a topic that is not internal; empty by default.
     TopicName,
-    /// The id of a topic, as 32 hexadecimal digits; empty by default.
+    /// The id of a topic, as 32 hexadecimal digits; empty by default. As a mirror source, all zeros make a topic read-only.
     TopicId,
     /// `latest`, the default, `earliest`, or `by_duration:` and an ISO 8601 duration.
     StartPosition,
@@ -79,159 +83,117 @@ pub(super) const fn long(min: i64, default: i64) -> Domain {
     int(min, i64::MAX, default)
 }
 
-macro_rules! settings {
-    ($(#[$doc:meta])* $type:ident: $($variant:ident, $name:expr, $domain:expr, $text:literal;)*) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        pub enum $type {
-            $(#[doc = $text] $variant,)*
-        }
-
-        impl $type {
-            /// All settings.
-            pub const ALL: &'static [Self] = &[$(Self::$variant,)*];
-
-            /// The configuration key.
-            pub const fn name(self) -> &'static str {
-                match self { $(Self::$variant => $name,)* }
-            }
-
-            /// The setting with the given key.
-            pub fn named(name: &str) -> Option<Self> {
-                Self::ALL.iter().copied().find(|setting| setting.name() == name)
-            }
-
-            /// The type reported by DescribeConfigs.
-            pub const fn kind(self) -> super::SettingKind {
-                self.domain().kind()
-            }
-
-            /// The valid values.
-            pub const fn domain(self) -> Domain {
-                match self { $(Self::$variant => $domain,)* }
-            }
-
-            /// The description shown to administrators.
-            pub const fn documentation(self) -> &'static str {
-                match self { $(Self::$variant => $text.trim_ascii_start(),)* }
-            }
-        }
-    };
-}
-
-pub(super) use settings;
-
-settings! {
+rows! {
     /// A topic setting.
-    Setting:
-    CleanupPolicy, "cleanup.policy", Policies,
-        "delete applies the retention settings, and compact keeps the latest record of each key. A topic can have both; an empty list keeps all records.";
-    Durability, "corelog.durability", Choice(&["one-disk", "two-brokers", "two-zones"]),
-        "Where an acknowledged record is stored: one-disk (one broker), two-brokers or two-zones. Defaults to the strongest that the replicas allow.";
-    Order, "corelog.order", Choice(&["none", "version", "key", "partition"]),
-        "Which messages wait for a failed one in a share group: none, those of its key, or all of its partition. With version, none wait and each carries a version. Any value but none keeps the order of each key when partitions are added.";
-    Partitioner, "corelog.partitioner", Choice(&["murmur2", "crc32", "fnv1a", "auto", "client", "routed"]),
-        "Maps keys to partitions: murmur2 (Java), crc32 (librdkafka), fnv1a (sarama), auto (whichever of these the producers use), client (unchecked) or routed (movable slots, fixed at creation). Defaults to auto with an order or version contract.";
-    MaxMessageBytes, "max.message.bytes", int(0, BATCH_BYTES_MAX as i64, BATCH_BYTES_DEFAULT as i64),
-        "Largest record batch in bytes, after compression. At most 32 MiB.";
-    TimestampType, "message.timestamp.type", Choice(&["CreateTime", "LogAppendTime"]),
-        "CreateTime keeps the producer's timestamps; LogAppendTime replaces them with the broker's.";
-    RetentionBytes, "retention.bytes", long(i64::MIN, -1),
-        "Partition size in bytes above which the oldest segments are deleted; -1 for no limit.";
-    RetentionMs, "retention.ms", long(-1, NEW_TOPIC_RETENTION_MS as i64),
-        "Age in milliseconds, by append time, at which segments are deleted; -1 for no limit.";
-    SegmentBytes, "segment.bytes", int(SEGMENT_BYTES_MIN as i64, SEGMENT_BYTES_MAX as i64, SEGMENT_BYTES_DEFAULT as i64),
-        "Size in bytes at which a segment rolls. A larger batch gets its own segment.";
-    SegmentMs, "segment.ms", long(1, SEGMENT_MS_DEFAULT as i64),
-        "Age in milliseconds at which a segment rolls.";
-    GzipLevel, "compression.gzip.level", int(1, 9, -1),
-        "Level at which the broker compresses with gzip: 1 to 9, or -1 for level 6.";
-    Lz4Level, "compression.lz4.level", int(1, 17, 9),
-        "No effect: the broker's LZ4 encoder has one level.";
-    CompressionType, "compression.type", Choice(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]),
-        "Codec of stored batches: uncompressed, gzip, snappy, lz4 or zstd. producer stores batches as they arrive.";
-    ZstdLevel, "compression.zstd.level", int(-131_072, 22, 3),
-        "Level at which the broker compresses with zstd. Levels 20 to 22 act as 19 to bound memory use.";
-    DeleteRetentionMs, "delete.retention.ms", long(0, 86_400_000),
-        "Milliseconds for which a compacted topic keeps a tombstone or transaction marker after all replicas have compacted it.";
-    DeadMessageQueue, "errors.deadletterqueue.group.enable", Flag,
-        "No effect: any topic can be a dead-letter topic.";
-    FileDeleteDelayMs, "file.delete.delay.ms", long(0, 60_000),
-        "No effect: an expired segment is deleted when its last read completes.";
-    FlushMessages, "flush.messages", long(1, i64::MAX),
-        "No effect: every batch is synced before it is acknowledged.";
-    FlushMs, "flush.ms", long(0, i64::MAX),
-        "No effect: every batch is synced before it is acknowledged.";
-    FollowerThrottledReplicas, "follower.replication.throttled.replicas", Replicas,
-        "New replicas, as partition:broker pairs or *, that are copied at their broker's follower.replication.throttled.rate.";
-    IndexIntervalBytes, "index.interval.bytes", int(0, INT_MAX, 4_096),
-        "No effect: the index interval is 16 KiB.";
-    LeaderThrottledReplicas, "leader.replication.throttled.replicas", Replicas,
-        "Leaders, as partition:broker pairs or *, that send copies at their broker's leader.replication.throttled.rate.";
-    LocalRetentionBytes, "local.retention.bytes", long(-2, -2),
-        "Local size of a tiered partition in bytes above which uploaded segments are deleted locally; -2 for retention.bytes.";
-    LocalRetentionMs, "local.retention.ms", long(-2, -2),
-        "Age in milliseconds at which uploaded segments of a tiered topic are deleted locally; -2 for retention.ms.";
-    MaxCompactionLagMs, "max.compaction.lag.ms", long(1, i64::MAX),
-        "Milliseconds after its append at which a record of a compacted topic is due for compaction.";
-    MaxDecompressedBytes, "max.decompressed.message.bytes", int(1, INT_MAX - 8, INT_MAX - 8),
-        "Largest record of a compressed batch in bytes, after decompression.";
-    TimestampAfterMaxMs, "message.timestamp.after.max.ms", long(0, TIMESTAMP_AHEAD_MS_DEFAULT as i64),
-        "Milliseconds by which a CreateTime timestamp may be ahead of the broker's clock.";
-    TimestampBeforeMaxMs, "message.timestamp.before.max.ms", long(0, i64::MAX),
-        "Milliseconds by which a CreateTime timestamp may be behind the broker's clock.";
-    MinCleanableDirtyRatio, "min.cleanable.dirty.ratio", Ratio,
-        "Fraction of a compacted log that must be uncompacted before compaction starts.";
-    MinCompactionLagMs, "min.compaction.lag.ms", long(0, 0),
-        "Milliseconds after its append during which a record is not compacted.";
-    MinInsyncReplicas, "min.insync.replicas", int(1, INT_MAX, 1),
-        "Replicas that must store an acks=all publish, capped at the replication factor. A majority is always required.";
-    Preallocate, "preallocate", Flag,
-        "No effect: the broker manages preallocation.";
-    RemoteCopyLagBytes, "remote.copy.lag.bytes", long(-1, -1),
-        "No effect: a segment is uploaded as soon as it is closed and committed.";
-    RemoteCopyLagMs, "remote.copy.lag.ms", long(-1, 0),
-        "No effect: a segment is uploaded as soon as it is closed and committed.";
-    RemoteCopyDisable, "remote.log.copy.disable", Flag,
-        "Stops the uploads of a tiered topic. Its remote segments remain readable.";
-    RemoteDeleteOnDisable, "remote.log.delete.on.disable", Flag,
-        "Permits setting remote.storage.enable to false, which deletes the remote segments.";
-    RemoteStorage, "remote.storage.enable", Flag,
-        "Copies closed segments to the object store. The retention settings then cover both tiers.";
-    SegmentIndexBytes, "segment.index.bytes", int(4, INT_MAX, 10 << 20),
-        "No effect: an index grows with its segment.";
-    SegmentJitterMs, "segment.jitter.ms", long(0, 0),
-        "Each segment rolls up to this many milliseconds before segment.ms, so that partitions roll at different times.";
-    UncleanElection, "unclean.leader.election.enable", Disabled("an unclean election can lose acknowledged records; use `corelog cluster unsafe-recover` to accept a loss"),
-        "Must be false: only an operator can accept the loss of acknowledged records.";
-    AfterLastAttempt, "corelog.after_last_attempt", Choice(&["pause", "continue"]),
-        "Whether the messages that wait for a failed one pause until its dead letter is redriven or skipped, or continue. Applies only if corelog.order is key or partition.";
-    RetryMaxAttempts, "corelog.retry.max.attempts", int(1, 1_000, 10),
-        "Deliveries of a message, including the first, after which it is dead-lettered.";
-    RetryBackoffMs, "corelog.retry.backoff.ms", int(0, DELAY_MS_MAX as i64, 1_000),
-        "Backoff in milliseconds after the first failure. It doubles with each attempt, and jitter shortens it by up to half.";
-    RetryBackoffMaxMs, "corelog.retry.backoff.max.ms", int(0, DELAY_MS_MAX as i64, 300_000),
-        "Longest backoff in milliseconds.";
-    RetryDeadlineMs, "corelog.retry.deadline.ms", int(1, DELAY_MS_MAX as i64, -1),
-        "Milliseconds after its first delivery during which a message may be retried; -1 for no limit.";
-    LeaseMaxMs, "corelog.lease.max.ms", int(*LEASE_MS.start() as i64, DELAY_MS_MAX as i64, 12 * 3_600_000),
-        "Maximum total duration of a lease in milliseconds, including extensions.";
-    DeadLettersPerMinuteMax, "corelog.dead_letter.max.per.minute", int(1, 1_000_000, -1),
-        "Dead letters per group, partition and minute at which delivery pauses; -1 for no limit.";
-    InlineMaxBytes, "corelog.inline.max.bytes", int(0, BATCH_BYTES_MAX as i64, -1),
-        "Payload size in bytes, such as 262144, above which a raw HTTP publish, the command line and the Rust client use the object store. Kafka consumers then receive a reference. -1 keeps every payload in the log, up to max.message.bytes.";
-    MirrorSource, "corelog.mirror.source", TopicId,
-        "The id of the topic in another cluster that this topic mirrors. If set, the topic rejects publishes. Managed by corelog mirror.";
-    LeaderZone, "corelog.leader.zone", Zone,
-        "The zone that leads the partitions whenever it has a replica that can. If empty, leaders are spread over all zones.";
-    OnGap, "corelog.on_gap", Choice(&["wait", "continue"]),
-        "Whether an ordered share group waits for an operator or continues when retention has deleted messages that it had not received.";
-    OutageMaxMs, "corelog.outage.max.ms", int(0, DELAY_MS_MAX as i64, 3_600_000),
-        "Milliseconds for which a share group backs off while nearly all messages fail, before attempts count again; 0 turns this off.";
-    DeduplicationWindowMs, "corelog.deduplication.window.ms", int(0, 7 * 86_400_000, 0),
-        "Milliseconds during which a message with the key and the message id of a stored one is acknowledged, but not stored again; 0 turns this off. Requires a corelog.order other than none.";
-    RetentionWait, "corelog.retention.wait", EnabledFlag,
-        "Whether retention.ms waits for the messages that a group has not finished, and for open dead letters. Defaults to false if the topic sets retention.ms.";
+    Setting in TopicSettings;
+    /// delete applies the retention settings, and compact keeps the latest record of each key. A topic can have both; an empty list keeps all records.
+    CleanupPolicy("cleanup.policy") = Policies, get cleanup_policy: CleanupPolicy;
+    /// Where an acknowledged record is stored: one-disk (one broker), two-brokers or two-zones. Defaults to the strongest that the replicas allow.
+    Durability("corelog.durability") = Choice(Durability::NAMES), field durability: Durability;
+    /// Which messages wait for a failed one in a share group: none, those of its key, or all of its partition. With version, none wait and each carries a version. Any value but none keeps the order of each key when partitions are added.
+    Order("corelog.order") = Choice(Contract::NAMES), field order: Contract;
+    /// Maps keys to partitions: murmur2 (Java), crc32 (librdkafka), fnv1a (sarama), auto (whichever of these the producers use), client (unchecked) or routed (movable slots, fixed at creation). Defaults to auto with an order or version contract.
+    Partitioner("corelog.partitioner") = Choice(&["murmur2", "crc32", "fnv1a", "auto", "client", "routed"]);
+    /// Largest record batch in bytes, after compression. At most 32 MiB.
+    MaxMessageBytes("max.message.bytes") = int(0, BATCH_BYTES_MAX as i64, BATCH_BYTES_DEFAULT as i64), field max_message_bytes: u32;
+    /// CreateTime keeps the producer's timestamps; LogAppendTime replaces them with the broker's.
+    TimestampType("message.timestamp.type") = Choice(TimestampType::NAMES), field timestamp_type: TimestampType;
+    /// Partition size in bytes above which the oldest segments are deleted; -1 for no limit.
+    RetentionBytes("retention.bytes") = long(i64::MIN, -1), field retention_bytes: Option<u64>;
+    /// Age in milliseconds, by append time, at which segments are deleted; -1 for no limit.
+    RetentionMs("retention.ms") = long(-1, NEW_TOPIC_RETENTION_MS as i64), field retention_ms: Option<u64>;
+    /// Size in bytes at which a segment rolls. A larger batch gets its own segment.
+    SegmentBytes("segment.bytes") = int(SEGMENT_BYTES_MIN as i64, SEGMENT_BYTES_MAX as i64, SEGMENT_BYTES_DEFAULT as i64), field segment_bytes: u64;
+    /// Age in milliseconds at which a segment rolls.
+    SegmentMs("segment.ms") = long(1, SEGMENT_MS_DEFAULT as i64), field segment_ms: u64;
+    /// Level at which the broker compresses with gzip: 1 to 9, or -1 for level 6.
+    GzipLevel("compression.gzip.level") = int(1, 9, -1), get gzip_level: i32;
+    /// No effect: the broker's LZ4 encoder has one level.
+    Lz4Level("compression.lz4.level") = int(1, 17, 9);
+    /// Codec of stored batches: uncompressed, gzip, snappy, lz4 or zstd. producer stores batches as they arrive.
+    CompressionType("compression.type") = Choice(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]), get codec: Option<Codec>;
+    /// Level at which the broker compresses with zstd. Levels 20 to 22 act as 19 to bound memory use.
+    ZstdLevel("compression.zstd.level") = int(-131_072, 22, 3), get zstd_level: i32;
+    /// Milliseconds for which a compacted topic keeps a tombstone or transaction marker after all replicas have compacted it.
+    DeleteRetentionMs("delete.retention.ms") = long(0, 86_400_000), get delete_retention_ms: u64;
+    /// No effect: any topic can be a dead-letter topic.
+    DeadMessageQueue("errors.deadletterqueue.group.enable") = Flag;
+    /// No effect: an expired segment is deleted when its last read completes.
+    FileDeleteDelayMs("file.delete.delay.ms") = long(0, 60_000);
+    /// No effect: every batch is synced before it is acknowledged.
+    FlushMessages("flush.messages") = long(1, i64::MAX);
+    /// No effect: every batch is synced before it is acknowledged.
+    FlushMs("flush.ms") = long(0, i64::MAX);
+    /// New replicas, as partition:broker pairs or *, that are copied at their broker's follower.replication.throttled.rate.
+    FollowerThrottledReplicas("follower.replication.throttled.replicas") = Replicas, get throttled_followers: ReplicaList<'_>;
+    /// No effect: the index interval is 16 KiB.
+    IndexIntervalBytes("index.interval.bytes") = int(0, INT_MAX, 4_096);
+    /// Leaders, as partition:broker pairs or *, that send copies at their broker's leader.replication.throttled.rate.
+    LeaderThrottledReplicas("leader.replication.throttled.replicas") = Replicas, get throttled_leaders: ReplicaList<'_>;
+    /// Local size of a tiered partition in bytes above which uploaded segments are deleted locally; -2 for retention.bytes.
+    LocalRetentionBytes("local.retention.bytes") = long(-2, -2), get local_retention_bytes: i64;
+    /// Age in milliseconds at which uploaded segments of a tiered topic are deleted locally; -2 for retention.ms.
+    LocalRetentionMs("local.retention.ms") = long(-2, -2), get local_retention_ms: i64;
+    /// Milliseconds after its append at which a record of a compacted topic is due for compaction.
+    MaxCompactionLagMs("max.compaction.lag.ms") = long(1, i64::MAX), get max_compaction_lag_ms: u64;
+    /// Largest record of a compressed batch in bytes, after decompression.
+    MaxDecompressedBytes("max.decompressed.message.bytes") = int(1, INT_MAX - 8, INT_MAX - 8), get max_decompressed_bytes: usize;
+    /// Milliseconds by which a CreateTime timestamp may be ahead of the broker's clock.
+    TimestampAfterMaxMs("message.timestamp.after.max.ms") = long(0, TIMESTAMP_AHEAD_MS_DEFAULT as i64), get timestamp_after_max_ms: i64;
+    /// Milliseconds by which a CreateTime timestamp may be behind the broker's clock.
+    TimestampBeforeMaxMs("message.timestamp.before.max.ms") = long(0, i64::MAX), get timestamp_before_max_ms: i64;
+    /// Fraction of a compacted log that must be uncompacted before compaction starts.
+    MinCleanableDirtyRatio("min.cleanable.dirty.ratio") = Ratio, get min_dirty_ratio: f64;
+    /// Milliseconds after its append during which a record is not compacted.
+    MinCompactionLagMs("min.compaction.lag.ms") = long(0, 0), get min_compaction_lag_ms: u64;
+    /// Replicas that must store an acks=all publish, capped at the replication factor. A majority is always required.
+    MinInsyncReplicas("min.insync.replicas") = int(1, INT_MAX, 1), get min_insync_replicas: usize;
+    /// No effect: the broker manages preallocation.
+    Preallocate("preallocate") = Flag;
+    /// No effect: a segment is uploaded as soon as it is closed and committed.
+    RemoteCopyLagBytes("remote.copy.lag.bytes") = long(-1, -1);
+    /// No effect: a segment is uploaded as soon as it is closed and committed.
+    RemoteCopyLagMs("remote.copy.lag.ms") = long(-1, 0);
+    /// Stops the uploads of a tiered topic. Its remote segments remain readable.
+    RemoteCopyDisable("remote.log.copy.disable") = Flag, get is_remote_copy_disabled: bool;
+    /// Permits setting remote.storage.enable to false, which deletes the remote segments.
+    RemoteDeleteOnDisable("remote.log.delete.on.disable") = Flag, get deletes_remote_on_disable: bool;
+    /// Copies closed segments to the object store. The retention settings then cover both tiers.
+    RemoteStorage("remote.storage.enable") = Flag, get is_tiered: bool;
+    /// No effect: an index grows with its segment.
+    SegmentIndexBytes("segment.index.bytes") = int(4, INT_MAX, 10 << 20);
+    /// Each segment rolls up to this many milliseconds before segment.ms, so that partitions roll at different times.
+    SegmentJitterMs("segment.jitter.ms") = long(0, 0), get segment_jitter_ms: u64;
+    /// Must be false: only an operator can accept the loss of acknowledged records.
+    UncleanElection("unclean.leader.election.enable") = Disabled("an unclean election can lose acknowledged records; use `corelog cluster unsafe-recover` to accept a loss");
+    /// Whether the messages that wait for a failed one pause until its dead letter is redriven or skipped, or continue. Applies only if corelog.order is key or partition.
+    AfterLastAttempt("corelog.after_last_attempt") = Choice(AfterLastAttempt::NAMES), get after_last_attempt: AfterLastAttempt;
+    /// Deliveries of a message, including the first, after which it is dead-lettered.
+    RetryMaxAttempts("corelog.retry.max.attempts") = int(1, 1_000, 10), get retry_max_attempts: u32;
+    /// Backoff in milliseconds after the first failure. It doubles with each attempt, and jitter shortens it by up to half.
+    RetryBackoffMs("corelog.retry.backoff.ms") = int(0, DELAY_MS_MAX as i64, 1_000), get retry_backoff_ms: u64;
+    /// Longest backoff in milliseconds.
+    RetryBackoffMaxMs("corelog.retry.backoff.max.ms") = int(0, DELAY_MS_MAX as i64, 300_000), get retry_backoff_max_ms: u64;
+    /// Milliseconds after its first delivery during which a message may be retried; -1 for no limit.
+    RetryDeadlineMs("corelog.retry.deadline.ms") = int(1, DELAY_MS_MAX as i64, -1), get retry_deadline_ms: Option<u64>;
+    /// Maximum total duration of a lease in milliseconds, including extensions.
+    LeaseMaxMs("corelog.lease.max.ms") = int(*LEASE_MS.start() as i64, DELAY_MS_MAX as i64, 12 * 3_600_000), get lease_max_ms: u64;
+    /// Dead letters per group, partition and minute at which delivery pauses; -1 for no limit.
+    DeadLettersPerMinuteMax("corelog.dead_letter.max.per.minute") = int(1, 1_000_000, -1), get dead_letters_per_minute_max: Option<u32>;
+    /// Payload size in bytes, such as 262144, above which a raw HTTP publish, the command line and the Rust client use the object store. Kafka consumers then receive a reference. -1 keeps every payload in the log, up to max.message.bytes.
+    InlineMaxBytes("corelog.inline.max.bytes") = int(0, BATCH_BYTES_MAX as i64, -1), get inline_bytes_max: Option<usize>;
+    /// The id of the topic in another cluster that this topic mirrors. If set, the topic rejects publishes. Managed by corelog mirror.
+    MirrorSource("corelog.mirror.source") = TopicId, get mirror_source: Option<ids::TopicId>;
+    /// The zone that leads the partitions whenever it has a replica that can. If empty, leaders are spread over all zones.
+    LeaderZone("corelog.leader.zone") = Zone, get leader_zone: Option<&str>;
+    /// Whether an ordered share group waits for an operator or continues when retention has deleted messages that it had not received.
+    OnGap("corelog.on_gap") = Choice(OnGap::NAMES), get on_gap: OnGap;
+    /// Milliseconds for which a share group backs off while nearly all messages fail, before attempts count again; 0 turns this off.
+    OutageMaxMs("corelog.outage.max.ms") = int(0, DELAY_MS_MAX as i64, 3_600_000), get outage_max_ms: u64;
+    /// Milliseconds during which a message with the key and the message id of a stored one is acknowledged, but not stored again; 0 turns this off. Requires a corelog.order other than none.
+    DeduplicationWindowMs("corelog.deduplication.window.ms") = int(0, 7 * 86_400_000, 0), get deduplication_window_ms: u64;
+    /// Whether retention.ms waits for the messages that a group has not finished, and for open dead letters. Defaults to false if the topic sets retention.ms.
+    RetentionWait("corelog.retention.wait") = EnabledFlag, if_set retention_wait: bool;
 }
 
 impl Domain {
@@ -248,23 +210,42 @@ impl Domain {
         }
     }
 
-    pub(super) fn default_value(self) -> String {
-        match self {
-            Flag | Disabled(_) => "false".into(),
-            EnabledFlag => "true".into(),
-            LogFilter => "info".into(),
-            Choice(names) => names[0].into(),
-            Integer { default, .. } => default.to_string(),
-            Ratio => "0.5".into(),
-            Policies => "delete".into(),
-            Replicas | TopicId | TopicName | Zone => String::new(),
-            Text(default) => default.into(),
-            StartPosition => "earliest".into(),
+    /// The text of a normalized value, or of the default.
+    pub(super) fn text(self, stored: Option<&str>) -> String {
+        match (self, stored) {
+            (Integer { default, .. }, None) => default.to_string(),
+            _ => stored.unwrap_or_else(|| self.default_text()).into(),
         }
     }
 
-    /// The canonical spelling of `value`, or `None` if it is invalid.
-    pub(super) fn normalize(self, value: &str) -> Option<String> {
+    pub(super) fn default_text(self) -> &'static str {
+        match self {
+            Flag | Disabled(_) => "false",
+            EnabledFlag => "true",
+            LogFilter => "info",
+            Choice(names) => names[0],
+            Integer { .. } => unreachable!("the default of {self:?} is a number"),
+            Ratio => "0.5",
+            Policies => "delete",
+            Replicas | TopicId | TopicName | Zone => "",
+            Text(default) => default,
+            StartPosition => "earliest",
+        }
+    }
+
+    /// The canonical spelling of `value`, or an error that names the setting.
+    pub(super) fn validate(self, name: &str, value: &str) -> Result<String, DetailedRejection> {
+        self.normalize(value)
+            .ok_or_else(|| self.reject(name, value))
+    }
+
+    /// Truncates the value, which is client input and may be as long as a frame.
+    pub(super) fn reject(self, name: &str, value: &str) -> DetailedRejection {
+        let reason = format!("is \"{value:.100}\" but must be {}", self.requirement());
+        invalid(name, &reason)
+    }
+
+    fn normalize(self, value: &str) -> Option<String> {
         if value.len() > SETTING_VALUE_BYTES_MAX {
             return None;
         }
@@ -286,7 +267,7 @@ impl Domain {
             TopicId => (value.is_empty() || parse_hex::<16>(value).is_some())
                 .then(|| value.to_ascii_lowercase()),
             Text(_) | Zone => (value.len() <= crate::STRING_BYTES_MAX).then(|| value.into()),
-            StartPosition => start_position(value, 0).map(|_| value.into()),
+            StartPosition => super::group::StartPosition::from_text(value).map(|_| value.into()),
             Ratio => {
                 let ratio: f64 = value.parse().ok()?;
                 (0.0..=1.0).contains(&ratio).then(|| format!("{ratio:?}"))
@@ -316,7 +297,7 @@ impl Domain {
     }
 
     /// Completes the error message "... must be".
-    pub(super) fn requirement(self) -> String {
+    fn requirement(self) -> String {
         match self {
             Flag | EnabledFlag => "true or false".into(),
             LogFilter => format!(

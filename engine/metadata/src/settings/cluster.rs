@@ -18,8 +18,9 @@ use corelog_base::ids::BrokerId;
 use corelog_base::rejection::DetailedRejection;
 use minicbor::{Decode, Decoder, Encode, decode};
 
+use super::row::Value;
 use super::spelling::closest;
-use super::{ClusterSetting, Config, Domain, TopicSettings, flag_of, invalid};
+use super::{ClusterSetting, Config, TopicSettings, flag_of, invalid};
 use crate::BROKERS_MAX;
 
 /// A change to the settings of the cluster or of one broker. It applies completely or not at all.
@@ -53,7 +54,9 @@ impl ClusterConfigChange {
                 let reason = "must be equal on all brokers; change it for the whole cluster";
                 return Err(invalid(name, reason));
             }
-            let value = value.as_ref().map(|value| setting.normalize(name, value));
+            let value = value
+                .as_ref()
+                .map(|value| setting.domain().validate(name, value));
             values.push((setting.name().into(), value.transpose()?));
         }
         Ok(Self { values, ..*self })
@@ -101,15 +104,7 @@ impl ClusterSetting {
 
     /// The value that applies if the setting is not set anywhere.
     pub fn default_value(self) -> String {
-        self.domain().default_value()
-    }
-
-    fn normalize(self, name: &str, value: &str) -> Result<String, DetailedRejection> {
-        self.domain().normalize(value).ok_or_else(|| {
-            let requirement = self.domain().requirement();
-            let reason = format!("is \"{value:.100}\" but must be {requirement}");
-            invalid(name, &reason)
-        })
+        self.domain().text(None)
     }
 }
 
@@ -119,7 +114,7 @@ impl Config {
     /// # Errors
     /// `InvalidConfig`, with the key and its valid values.
     pub fn set(&mut self, setting: ClusterSetting, value: &str) -> Result<(), DetailedRejection> {
-        self.assign(setting, &setting.normalize(setting.name(), value)?);
+        self.assign(setting, &setting.domain().validate(setting.name(), value)?);
         Ok(())
     }
 
@@ -159,11 +154,9 @@ impl<C> Decode<'_, C> for Values {
         for entry in decoder.map_iter::<&str, &str>()? {
             let (name, value) = entry?;
             let setting = ClusterSetting::find(name).map_err(decode::Error::message)?;
-            let value = setting.normalize(name, value);
-            values.insert(
-                setting.name().into(),
-                value.map_err(decode::Error::message)?,
-            );
+            let value = setting.domain().validate(name, value);
+            let value = value.map_err(decode::Error::message)?;
+            values.insert(setting.name().into(), value);
         }
         Ok(Self(values))
     }
@@ -268,16 +261,17 @@ impl<'a> ClusterConfig<'a> {
     /// # Panics
     /// If `setting` is not an integer.
     pub fn integer(self, setting: ClusterSetting) -> i64 {
-        let Domain::Integer { default, .. } = setting.domain() else {
-            unreachable!("{} is not an integer", setting.name());
-        };
-        self.get(setting).unwrap_or(default)
+        self.read(setting)
     }
 
     /// The stored value or the default of a boolean setting.
     pub fn flag(self, setting: ClusterSetting) -> bool {
-        self.get(setting)
-            .unwrap_or(setting.domain() == Domain::EnabledFlag)
+        self.read(setting)
+    }
+
+    fn read<T: Value<'a>>(self, setting: ClusterSetting) -> T {
+        let stored = self.values(setting).next().map(|(_, value)| value);
+        setting.domain().read(stored)
     }
 
     /// Applies the stored topic defaults to `topic`. A setting without a field can only be stored as an explicit one.

@@ -15,7 +15,8 @@ use alloc::string::{String, ToString};
 
 use corelog_base::limits::{METADATA_BYTES_MAX, TOPIC_PARTITIONS_MAX};
 
-use super::catalog::{INT_MAX, int, long, settings};
+use super::catalog::{INT_MAX, int, long};
+use super::row::rows;
 use super::{Domain, GroupSetting, Setting};
 use crate::REPLICAS_MAX;
 
@@ -34,10 +35,10 @@ macro_rules! cluster_settings {
         #[doc = $text:literal]
         $variant:ident($($key:literal)? $($field:ident: $type:ty)?) = $domain:expr, $scope:ident $(, kafka $kafka:literal)?;
     )*) => {
-        settings! {
+        rows! {
             /// A setting that is stored in the metadata and takes effect without a restart.
-            ClusterSetting:
-            $($variant, $(stringify!($field))? $($key)?, $domain, $text;)*
+            ClusterSetting in Config;
+            $(#[doc = $text] $variant($(stringify!($field))? $($key)?) = $domain $(, field $field: $type)?;)*
         }
 
         impl ClusterSetting {
@@ -62,7 +63,7 @@ macro_rules! cluster_settings {
 
         impl Default for Config {
             fn default() -> Self {
-                Self { $($($field: parse_valid(&ClusterSetting::$variant.default_value()),)?)* }
+                Self { $($($field: ClusterSetting::$variant.domain().read(None),)?)* }
             }
         }
 
@@ -78,20 +79,12 @@ macro_rules! cluster_settings {
             /// Assigns a normalized value to the field of `setting`, if it has one.
             pub(super) fn assign(&mut self, setting: ClusterSetting, value: &str) {
                 match setting {
-                    $($(ClusterSetting::$variant => self.$field = parse_valid(value),)?)*
+                    $($(ClusterSetting::$variant => self.$field = setting.domain().read(Some(value)),)?)*
                     _ => {}
                 }
             }
         }
     };
-}
-
-/// Converts a normalized value. A test checks that the type of each field holds its whole domain.
-fn parse_valid<T: core::str::FromStr>(value: &str) -> T {
-    match value.parse() {
-        Ok(parsed) => parsed,
-        Err(_) => unreachable!("{value} does not fit the type of its setting"),
-    }
 }
 
 cluster_settings! {

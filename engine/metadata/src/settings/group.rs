@@ -13,7 +13,8 @@ use corelog_base::limits::{LEASE_MS, SESSION_TIMEOUT_MS};
 use corelog_base::rejection::DetailedRejection;
 use minicbor::{Decode, Decoder, Encode, decode};
 
-use super::catalog::{INT_MAX, int, long, settings};
+use super::catalog::{INT_MAX, int, long};
+use super::row::{Value, rows};
 use super::{Domain, Setting, SettingDescription, invalid};
 use crate::{FeatureLevel, GroupType, Isolation, OffsetQuery};
 
@@ -24,100 +25,91 @@ const SESSION_TIMEOUT: Domain = int(
 );
 const HEARTBEAT_INTERVAL: Domain = int(50, 600_000, 5_000);
 
-settings! {
+rows! {
     /// A group setting.
-    GroupSetting:
-    ConsumerHeartbeatIntervalMs, "consumer.heartbeat.interval.ms", HEARTBEAT_INTERVAL,
-        "Milliseconds between the heartbeats of a member that uses the consumer protocol.";
-    ConsumerSessionTimeoutMs, "consumer.session.timeout.ms", SESSION_TIMEOUT,
-        "Milliseconds without a heartbeat after which a member that uses the consumer protocol is removed.";
-    DeadLettersPerMinuteMax, "corelog.dead_letter.max.per.minute", Setting::DeadLettersPerMinuteMax.domain(),
-        "If set, overrides the topic's limit on dead letters per partition and minute.";
-    DeadLetterTopic, "corelog.dead_letter.topic", Domain::TopicName,
-        "An existing topic for the group's dead letters. By default, the broker creates TOPIC.GROUP.dlq.";
-    LeaseMaxMs, "corelog.lease.max.ms", Setting::LeaseMaxMs.domain(),
-        "If set, overrides the topic's maximum total duration of a lease.";
-    OutageMaxMs, "corelog.outage.max.ms", Setting::OutageMaxMs.domain(),
-        "If set, overrides how long the group backs off while nearly all messages fail.";
-    Paused, "corelog.paused", Domain::Flag,
-        "If true, a share group leases no messages. Its workers can still settle those that they hold.";
-    RetryBackoffMaxMs, "corelog.retry.backoff.max.ms", Setting::RetryBackoffMaxMs.domain(),
-        "If set, overrides the topic's longest backoff.";
-    RetryBackoffMs, "corelog.retry.backoff.ms", Setting::RetryBackoffMs.domain(),
-        "If set, overrides the topic's first backoff.";
-    RetryDeadlineMs, "corelog.retry.deadline.ms", Setting::RetryDeadlineMs.domain(),
-        "If set, overrides the topic's retry deadline.";
-    RetryMaxAttempts, "corelog.retry.max.attempts", Setting::RetryMaxAttempts.domain(),
-        "If set, overrides the topic's maximum number of deliveries.";
-    RunMaxLength, "corelog.run.max.length", int(1, 10_000, 1),
-        "The most consecutive messages of one ordered key in a fetch of a Kafka share consumer. Above 1, the consumer must stop a key at its first failure.";
-    AutoOffsetReset, "share.auto.offset.reset", Domain::StartPosition,
-        "Where a share group starts to read a topic: latest, earliest, or a time in the past such as by_duration:PT1H.";
-    DeliveryCountLimit, "share.delivery.count.limit", Setting::RetryMaxAttempts.domain(),
-        "Kafka's name for corelog.retry.max.attempts, which takes precedence if the group sets both.";
-    ShareHeartbeatIntervalMs, "share.heartbeat.interval.ms", HEARTBEAT_INTERVAL,
-        "Milliseconds between the heartbeats of a share consumer.";
-    IsolationLevel, "share.isolation.level", Domain::Choice(&["read_committed", "read_uncommitted"]),
-        "With read_committed, a share group waits for open transactions and skips aborted ones.";
-    RecordLockDurationMs, "share.record.lock.duration.ms", int(*LEASE_MS.start() as i64, *LEASE_MS.end() as i64, 30_000),
-        "The lease duration in milliseconds for clients that do not choose one.";
-    ShareSessionTimeoutMs, "share.session.timeout.ms", SESSION_TIMEOUT,
-        "Milliseconds without a heartbeat after which a share consumer is removed.";
-    ConsumerAssignmentIntervalMs, "consumer.assignment.interval.ms", int(0, INT_MAX, 1_000),
-        "No effect: the pause between assignments follows the size of the group.";
-    ConsumerAssignorOffload, "consumer.assignor.offload.enable", Domain::EnabledFlag,
-        "No effect: the coordinator computes assignments itself.";
-    DeadLetterCopyRecord, "errors.deadletterqueue.copy.record.enable", Domain::Flag,
-        "No effect: a dead letter always includes the original record.";
-    KafkaDeadLetterTopic, "errors.deadletterqueue.topic.name", Domain::TopicName,
-        "Kafka's name for corelog.dead_letter.topic. If the group sets both, they must be equal.";
-    ShareAssignmentIntervalMs, "share.assignment.interval.ms", int(0, INT_MAX, 1_000),
-        "No effect: every share consumer is assigned all partitions.";
-    ShareAssignorOffload, "share.assignor.offload.enable", Domain::EnabledFlag,
-        "No effect: the coordinator computes assignments itself.";
-    RecordLocksMax, "share.partition.max.record.locks", int(100, INT_MAX, 2_000),
-        "No effect: the broker's own limits on delivery state apply.";
-    RenewAcknowledge, "share.renew.acknowledge.enable", Domain::EnabledFlag,
-        "No effect: a lease can be renewed until corelog.lease.max.ms.";
-    StreamsRecoveryLag, "streams.acceptable.recovery.lag", long(0, 10_000),
-        "No effect: streams groups are not supported.";
-    StreamsAssignmentIntervalMs, "streams.assignment.interval.ms", int(0, INT_MAX, 1_000),
-        "No effect: streams groups are not supported.";
-    StreamsAssignor, "streams.assignor.name", Domain::Text("sticky"),
-        "No effect: streams groups are not supported.";
-    StreamsAssignorOffload, "streams.assignor.offload.enable", Domain::EnabledFlag,
-        "No effect: streams groups are not supported.";
-    StreamsHeartbeatIntervalMs, "streams.heartbeat.interval.ms", int(1, INT_MAX, 5_000),
-        "No effect: streams groups are not supported.";
-    StreamsRebalanceDelayMs, "streams.initial.rebalance.delay.ms", int(0, INT_MAX, 3_000),
-        "No effect: streams groups are not supported.";
-    StreamsStandbyReplicas, "streams.num.standby.replicas", int(0, INT_MAX, 0),
-        "No effect: streams groups are not supported.";
-    StreamsWarmupReplicas, "streams.num.warmup.replicas", int(0, INT_MAX, 2),
-        "No effect: streams groups are not supported.";
-    StreamsRackTags, "streams.rack.aware.assignment.tags", Domain::Text(""),
-        "No effect: streams groups are not supported.";
-    StreamsSessionTimeoutMs, "streams.session.timeout.ms", int(1, INT_MAX, 45_000),
-        "No effect: streams groups are not supported.";
-    StreamsTaskOffsetIntervalMs, "streams.task.offset.interval.ms", int(1, INT_MAX, 60_000),
-        "No effect: streams groups are not supported.";
-    RetentionWait, Setting::RetentionWait.name(), Domain::EnabledFlag,
-        "If false, retention waits neither for the group's unfinished messages nor for its dead letters.";
+    GroupSetting in GroupConfig;
+    /// Milliseconds between the heartbeats of a member that uses the consumer protocol.
+    ConsumerHeartbeatIntervalMs("consumer.heartbeat.interval.ms") = HEARTBEAT_INTERVAL, if_set consumer_heartbeat_ms: u32;
+    /// Milliseconds without a heartbeat after which a member that uses the consumer protocol is removed.
+    ConsumerSessionTimeoutMs("consumer.session.timeout.ms") = SESSION_TIMEOUT, if_set consumer_session_ms: u32;
+    /// If set, overrides the topic's limit on dead letters per partition and minute.
+    DeadLettersPerMinuteMax("corelog.dead_letter.max.per.minute") = Setting::DeadLettersPerMinuteMax.domain(), if_set dead_letters_per_minute_max: Option<u32>;
+    /// An existing topic for the group's dead letters. By default, the broker creates TOPIC.GROUP.dlq.
+    DeadLetterTopic("corelog.dead_letter.topic") = Domain::TopicName, get corelog_dead_letter_topic: Option<&str>;
+    /// If set, overrides the topic's maximum total duration of a lease.
+    LeaseMaxMs("corelog.lease.max.ms") = Setting::LeaseMaxMs.domain(), if_set lease_max_ms: u64;
+    /// If set, overrides how long the group backs off while nearly all messages fail.
+    OutageMaxMs("corelog.outage.max.ms") = Setting::OutageMaxMs.domain(), if_set outage_max_ms: u64;
+    /// If true, a share group leases no messages. Its workers can still settle those that they hold.
+    Paused("corelog.paused") = Domain::Flag, get is_paused: bool;
+    /// If set, overrides the topic's longest backoff.
+    RetryBackoffMaxMs("corelog.retry.backoff.max.ms") = Setting::RetryBackoffMaxMs.domain(), if_set retry_backoff_max_ms: u64;
+    /// If set, overrides the topic's first backoff.
+    RetryBackoffMs("corelog.retry.backoff.ms") = Setting::RetryBackoffMs.domain(), if_set retry_backoff_ms: u64;
+    /// If set, overrides the topic's retry deadline.
+    RetryDeadlineMs("corelog.retry.deadline.ms") = Setting::RetryDeadlineMs.domain(), if_set retry_deadline_ms: Option<u64>;
+    /// If set, overrides the topic's maximum number of deliveries.
+    RetryMaxAttempts("corelog.retry.max.attempts") = Setting::RetryMaxAttempts.domain(), if_set retry_max_attempts: u32;
+    /// The most consecutive messages of one ordered key in a fetch of a Kafka share consumer. Above 1, the consumer must stop a key at its first failure.
+    RunMaxLength("corelog.run.max.length") = int(1, 10_000, 1), get run_max: u32;
+    /// Where a share group starts to read a topic: latest, earliest, or a time in the past such as by_duration:PT1H.
+    AutoOffsetReset("share.auto.offset.reset") = Domain::StartPosition, at_level start_position: StartPosition;
+    /// Kafka's name for corelog.retry.max.attempts, which takes precedence if the group sets both.
+    DeliveryCountLimit("share.delivery.count.limit") = Setting::RetryMaxAttempts.domain(), if_set delivery_count_limit: u32;
+    /// Milliseconds between the heartbeats of a share consumer.
+    ShareHeartbeatIntervalMs("share.heartbeat.interval.ms") = HEARTBEAT_INTERVAL, if_set share_heartbeat_ms: u32;
+    /// With read_committed, a share group waits for open transactions and skips aborted ones.
+    IsolationLevel("share.isolation.level") = Domain::Choice(Isolation::NAMES), at_level isolation: Isolation;
+    /// The lease duration in milliseconds for clients that do not choose one.
+    RecordLockDurationMs("share.record.lock.duration.ms") = int(*LEASE_MS.start() as i64, *LEASE_MS.end() as i64, 30_000), get lease_ms: u32;
+    /// Milliseconds without a heartbeat after which a share consumer is removed.
+    ShareSessionTimeoutMs("share.session.timeout.ms") = SESSION_TIMEOUT, if_set share_session_ms: u32;
+    /// No effect: the pause between assignments follows the size of the group.
+    ConsumerAssignmentIntervalMs("consumer.assignment.interval.ms") = int(0, INT_MAX, 1_000);
+    /// No effect: the coordinator computes assignments itself.
+    ConsumerAssignorOffload("consumer.assignor.offload.enable") = Domain::EnabledFlag;
+    /// No effect: a dead letter always includes the original record.
+    DeadLetterCopyRecord("errors.deadletterqueue.copy.record.enable") = Domain::Flag;
+    /// Kafka's name for corelog.dead_letter.topic. If the group sets both, they must be equal.
+    KafkaDeadLetterTopic("errors.deadletterqueue.topic.name") = Domain::TopicName, get kafka_dead_letter_topic: Option<&str>;
+    /// No effect: every share consumer is assigned all partitions.
+    ShareAssignmentIntervalMs("share.assignment.interval.ms") = int(0, INT_MAX, 1_000);
+    /// No effect: the coordinator computes assignments itself.
+    ShareAssignorOffload("share.assignor.offload.enable") = Domain::EnabledFlag;
+    /// No effect: the broker's own limits on delivery state apply.
+    RecordLocksMax("share.partition.max.record.locks") = int(100, INT_MAX, 2_000);
+    /// No effect: a lease can be renewed until corelog.lease.max.ms.
+    RenewAcknowledge("share.renew.acknowledge.enable") = Domain::EnabledFlag;
+    /// No effect: streams groups are not supported.
+    StreamsRecoveryLag("streams.acceptable.recovery.lag") = long(0, 10_000);
+    /// No effect: streams groups are not supported.
+    StreamsAssignmentIntervalMs("streams.assignment.interval.ms") = int(0, INT_MAX, 1_000);
+    /// No effect: streams groups are not supported.
+    StreamsAssignor("streams.assignor.name") = Domain::Text("sticky");
+    /// No effect: streams groups are not supported.
+    StreamsAssignorOffload("streams.assignor.offload.enable") = Domain::EnabledFlag;
+    /// No effect: streams groups are not supported.
+    StreamsHeartbeatIntervalMs("streams.heartbeat.interval.ms") = int(1, INT_MAX, 5_000);
+    /// No effect: streams groups are not supported.
+    StreamsRebalanceDelayMs("streams.initial.rebalance.delay.ms") = int(0, INT_MAX, 3_000);
+    /// No effect: streams groups are not supported.
+    StreamsStandbyReplicas("streams.num.standby.replicas") = int(0, INT_MAX, 0);
+    /// No effect: streams groups are not supported.
+    StreamsWarmupReplicas("streams.num.warmup.replicas") = int(0, INT_MAX, 2);
+    /// No effect: streams groups are not supported.
+    StreamsRackTags("streams.rack.aware.assignment.tags") = Domain::Text("");
+    /// No effect: streams groups are not supported.
+    StreamsSessionTimeoutMs("streams.session.timeout.ms") = int(1, INT_MAX, 45_000);
+    /// No effect: streams groups are not supported.
+    StreamsTaskOffsetIntervalMs("streams.task.offset.interval.ms") = int(1, INT_MAX, 60_000);
+    /// If false, retention waits neither for the group's unfinished messages nor for its dead letters.
+    RetentionWait(Setting::RetentionWait.name()) = Domain::EnabledFlag, get retention_wait: bool;
 }
 
 impl GroupSetting {
     /// Whether the value is the topic to which the broker copies the group's dead letters.
     pub fn names_dead_letter_topic(self) -> bool {
         matches!(self, Self::DeadLetterTopic | Self::KafkaDeadLetterTopic)
-    }
-
-    /// All brokers must agree on a default, so those of version 0.1.0 apply until the upgrade is finalized.
-    fn default_value(self, level: FeatureLevel) -> String {
-        match self {
-            Self::AutoOffsetReset if level < FeatureLevel::V0_2 => "latest".into(),
-            Self::IsolationLevel if level < FeatureLevel::V0_2 => "read_uncommitted".into(),
-            _ => self.domain().default_value(),
-        }
     }
 }
 
@@ -147,97 +139,68 @@ impl GroupConfig {
         &self.0
     }
 
-    /// The value of a setting, if it is set.
-    pub fn value(&self, setting: GroupSetting) -> Option<&str> {
+    fn stored(&self, setting: GroupSetting) -> Option<&str> {
         self.0.get(setting.name()).map(String::as_str)
     }
 
-    /// The value or the default of a setting, in a cluster at `level`.
-    fn effective(&self, setting: GroupSetting, level: FeatureLevel) -> String {
-        let explicit = self.value(setting).map(String::from);
-        explicit.unwrap_or_else(|| setting.default_value(level))
+    /// All brokers must agree on a default, so those of version 0.1.0 count as stored until the upgrade is finalized.
+    fn stored_at(&self, setting: GroupSetting, level: FeatureLevel) -> Option<&str> {
+        self.stored(setting).or(match setting {
+            _ if level >= FeatureLevel::V0_2 => None,
+            GroupSetting::AutoOffsetReset => Some("latest"),
+            GroupSetting::IsolationLevel => Some(Isolation::ReadUncommitted.name()),
+            _ => None,
+        })
     }
 
     /// Sets a setting to the value that it has at `level`, so that a later default does not change it.
     pub(crate) fn pin(&mut self, setting: GroupSetting, level: FeatureLevel) {
-        let value = self.effective(setting, level);
+        let value = setting.domain().text(self.stored_at(setting, level));
         self.0.insert(setting.name().into(), value);
     }
 
-    /// The records that a share group receives.
-    pub fn isolation(&self, level: FeatureLevel) -> Isolation {
-        match &*self.effective(GroupSetting::IsolationLevel, level) {
-            "read_uncommitted" => Isolation::ReadUncommitted,
-            _ => Isolation::ReadCommitted,
-        }
-    }
-
-    /// The value of an integer setting, if it is set.
+    /// The value of an integer setting, if it is set. Prefer the method of its row.
     pub fn explicit(&self, setting: GroupSetting) -> Option<i64> {
-        self.value(setting)?.parse().ok()
-    }
-
-    /// The value or the default of an integer setting.
-    ///
-    /// # Panics
-    /// If `setting` is not an integer.
-    pub fn integer(&self, setting: GroupSetting) -> i64 {
-        let Domain::Integer { default, .. } = setting.domain() else {
-            unreachable!("{} is not an integer", setting.name());
-        };
-        self.explicit(setting).unwrap_or(default)
-    }
-
-    /// The lease duration for clients that do not choose one.
-    pub fn lease_ms(&self) -> u32 {
-        self.integer(GroupSetting::RecordLockDurationMs) as u32
-    }
-
-    /// The most consecutive messages of one ordered key that a Kafka share consumer acquires at once.
-    pub fn run_max(&self) -> u32 {
-        self.integer(GroupSetting::RunMaxLength) as u32
+        Some(setting.domain().read(Some(self.stored(setting)?)))
     }
 
     /// The configured dead-letter topic.
     pub fn dead_letter_topic(&self) -> Option<&str> {
-        self.topic(GroupSetting::DeadLetterTopic)
-            .or_else(|| self.topic(GroupSetting::KafkaDeadLetterTopic))
-    }
-
-    fn topic(&self, setting: GroupSetting) -> Option<&str> {
-        self.value(setting).filter(|name| !name.is_empty())
+        self.corelog_dead_letter_topic()
+            .or_else(|| self.kafka_dead_letter_topic())
     }
 
     /// The start of a subscription that is created at `now_ms`, in milliseconds since the Unix epoch.
     pub fn start(&self, now_ms: u64, level: FeatureLevel) -> OffsetQuery {
-        let value = self.effective(GroupSetting::AutoOffsetReset, level);
-        start_position(&value, now_ms).expect("a stored start position is invalid")
+        match self.start_position(level) {
+            StartPosition::Latest => OffsetQuery::Latest,
+            StartPosition::Earliest => OffsetQuery::Earliest,
+            StartPosition::AgeMs(ms) => OffsetQuery::AtOrAfterMs(now_ms.saturating_sub(ms)),
+        }
     }
 
     /// The configured session timeout of the members of a group of this type.
     pub fn session_timeout_ms(&self, group_type: GroupType) -> Option<u32> {
-        let setting = match group_type {
-            GroupType::Share => GroupSetting::ShareSessionTimeoutMs,
-            GroupType::Classic | GroupType::Consumer => GroupSetting::ConsumerSessionTimeoutMs,
-        };
-        self.explicit(setting)?.try_into().ok()
+        match group_type {
+            GroupType::Share => self.share_session_ms(),
+            GroupType::Classic | GroupType::Consumer => self.consumer_session_ms(),
+        }
     }
 
     /// The configured heartbeat interval of the members of a group of this type.
     pub fn heartbeat_interval_ms(&self, group_type: GroupType) -> Option<u32> {
-        let setting = match group_type {
-            GroupType::Share => GroupSetting::ShareHeartbeatIntervalMs,
-            GroupType::Classic | GroupType::Consumer => GroupSetting::ConsumerHeartbeatIntervalMs,
-        };
-        self.explicit(setting)?.try_into().ok()
+        match group_type {
+            GroupType::Share => self.share_heartbeat_ms(),
+            GroupType::Classic | GroupType::Consumer => self.consumer_heartbeat_ms(),
+        }
     }
 
     /// Describes all settings, sorted by name.
     pub fn describe(&self, level: FeatureLevel) -> Vec<SettingDescription> {
         let describe = |&setting: &GroupSetting| SettingDescription {
             name: setting.name(),
-            value: self.effective(setting, level),
-            is_default: self.value(setting).is_none(),
+            value: setting.domain().text(self.stored_at(setting, level)),
+            is_default: self.stored(setting).is_none(),
             read_only: false,
             kind: setting.kind(),
             documentation: setting.documentation(),
@@ -252,6 +215,7 @@ impl GroupConfig {
         &self,
         values: &[(String, Option<String>)],
     ) -> Result<Self, DetailedRejection> {
+        use GroupSetting::*;
         let mut config = self.clone();
         for (index, (name, value)) in values.iter().enumerate() {
             if values.iter().take(index).any(|(other, _)| other == name) {
@@ -260,30 +224,21 @@ impl GroupConfig {
             config.set(name, value.as_deref())?;
         }
         // With a precedence, a reset of one name would redirect the dead letters without an authorization.
-        if let Some(topic) = config.topic(GroupSetting::DeadLetterTopic)
-            && let Some(other) = config.topic(GroupSetting::KafkaDeadLetterTopic)
+        if let Some(topic) = config.corelog_dead_letter_topic()
+            && let Some(other) = config.kafka_dead_letter_topic()
             && topic != other
         {
             let conflict = format!(
                 "({other}) differs from corelog.dead_letter.topic ({topic}); set only one of them"
             );
-            return Err(invalid(
-                GroupSetting::KafkaDeadLetterTopic.name(),
-                &conflict,
-            ));
+            return Err(invalid(KafkaDeadLetterTopic.name(), &conflict));
         }
         for (heartbeat, session) in [
-            (
-                GroupSetting::ConsumerHeartbeatIntervalMs,
-                GroupSetting::ConsumerSessionTimeoutMs,
-            ),
-            (
-                GroupSetting::ShareHeartbeatIntervalMs,
-                GroupSetting::ShareSessionTimeoutMs,
-            ),
+            (ConsumerHeartbeatIntervalMs, ConsumerSessionTimeoutMs),
+            (ShareHeartbeatIntervalMs, ShareSessionTimeoutMs),
         ] {
-            let heartbeat_ms = config.integer(heartbeat);
-            let session_ms = config.integer(session);
+            let heartbeat_ms: u32 = heartbeat.domain().read(config.stored(heartbeat));
+            let session_ms: u32 = session.domain().read(config.stored(session));
             if heartbeat_ms >= session_ms {
                 let conflict = format!(
                     "({heartbeat_ms}) must be less than {} ({session_ms})",
@@ -297,37 +252,38 @@ impl GroupConfig {
 
     fn set(&mut self, name: &str, value: Option<&str>) -> Result<(), DetailedRejection> {
         let Some(domain) = GroupSetting::named(name).map(GroupSetting::domain) else {
-            let names =
-                Vec::from_iter(GroupSetting::ALL.iter().map(|setting| setting.name())).join(", ");
-            return Err(invalid(
-                name,
-                &format!("is not a group setting; the settings are {names}"),
-            ));
+            let names = Vec::from_iter(GroupSetting::ALL.iter().map(|setting| setting.name()));
+            let names = names.join(", ");
+            let reason = format!("is not a group setting; the settings are {names}");
+            return Err(invalid(name, &reason));
         };
-        let Some(value) = value else {
-            self.0.remove(name);
-            return Ok(());
+        match value {
+            Some(value) => self.0.insert(name.into(), domain.validate(name, value)?),
+            None => self.0.remove(name),
         };
-        let normalized = domain.normalize(value).ok_or_else(|| {
-            invalid(
-                name,
-                &format!("is \"{value:.100}\" but must be {}", domain.requirement()),
-            )
-        })?;
-        self.0.insert(name.into(), normalized);
         Ok(())
     }
 }
 
-/// Parses a value of `share.auto.offset.reset` (KIP-1106).
-pub(super) fn start_position(value: &str, now_ms: u64) -> Option<OffsetQuery> {
-    match value {
-        "latest" => Some(OffsetQuery::Latest),
-        "earliest" => Some(OffsetQuery::Earliest),
-        _ if value.len() > 64 => None,
-        _ => {
-            let age_ms = duration_ms(&value.strip_prefix("by_duration:")?.to_ascii_uppercase())?;
-            Some(OffsetQuery::AtOrAfterMs(now_ms.saturating_sub(age_ms)))
+/// The value of `share.auto.offset.reset` (KIP-1106).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StartPosition {
+    /// After the newest message.
+    Latest,
+    /// At the oldest message.
+    Earliest,
+    /// This many milliseconds before the subscription is created.
+    AgeMs(u64),
+}
+
+impl Value<'_> for StartPosition {
+    fn from_text(text: &str) -> Option<Self> {
+        match text {
+            "latest" => Some(Self::Latest),
+            "earliest" => Some(Self::Earliest),
+            _ if text.len() > 64 => None,
+            _ => duration_ms(&text.strip_prefix("by_duration:")?.to_ascii_uppercase())
+                .map(Self::AgeMs),
         }
     }
 }

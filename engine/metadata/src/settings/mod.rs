@@ -7,11 +7,17 @@ mod cluster;
 mod cluster_catalog;
 mod group;
 mod key_placement;
+mod row;
 mod spelling;
+#[cfg(test)]
+mod tests;
 mod values;
 
 pub use key_placement::KeyPlacement;
-pub use values::{Contract, Durability, GroupType, Isolation, OffsetQuery};
+pub use values::{
+    AfterLastAttempt, CleanupPolicy, Contract, Durability, GroupType, Isolation, OffsetQuery,
+    OnGap, ReplicaList,
+};
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
@@ -25,9 +31,9 @@ use self::catalog::list_items;
 pub use self::catalog::{Domain, Setting};
 pub use self::cluster::{ClusterConfig, ClusterConfigChange, ConfigSource, StoredConfig};
 pub use self::cluster_catalog::{ClusterSetting, Config};
-pub use self::group::{GroupConfig, GroupSetting};
+pub use self::group::{GroupConfig, GroupSetting, StartPosition};
+use self::row::{Value, choices};
 use crate::features::FeatureLevel;
-use corelog_base::ids::TopicId;
 use corelog_base::limits::{
     BATCH_BYTES_DEFAULT, BATCH_BYTES_MAX, INLINE_BYTES_V0_1, RetentionLimits,
     SEGMENT_BYTES_DEFAULT, SETTING_VALUE_BYTES_MAX,
@@ -57,15 +63,7 @@ pub enum Partitioner {
     Routed,
 }
 
-impl Partitioner {
-    /// The name in topic configuration.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Murmur2 => "murmur2",
-            Self::Routed => "routed",
-        }
-    }
-}
+choices!(Partitioner: Murmur2 = "murmur2", Routed = "routed");
 
 /// The source of a batch's timestamps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
@@ -79,15 +77,7 @@ pub enum TimestampType {
     LogAppendTime,
 }
 
-impl TimestampType {
-    /// The name in topic configuration.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::CreateTime => "CreateTime",
-            Self::LogAppendTime => "LogAppendTime",
-        }
-    }
-}
+choices!(TimestampType: CreateTime = "CreateTime", LogAppendTime = "LogAppendTime");
 
 /// A topic's settings. The fields are always stored, so a later change of their defaults affects no existing topic.
 /// All other settings are stored only when they are set explicitly.
@@ -171,10 +161,6 @@ impl ExplicitSettings {
         counted.map(|(_, value)| value.len()).sum()
     }
 
-    fn value(&self, setting: Setting) -> Option<&str> {
-        self.values.get(&setting).map(String::as_str)
-    }
-
     fn remove(&mut self, setting: Setting) {
         self.flags &= !flag_of(setting);
         self.values.remove(&setting);
@@ -197,12 +183,9 @@ fn decode_values<C>(
     decoder: &mut Decoder<'_>,
     _: &mut C,
 ) -> Result<BTreeMap<Setting, String>, decode::Error> {
-    let validate = |(name, value): (&str, &str)| {
+    let validate = |(name, value)| -> Result<_, DetailedRejection> {
         let setting = Setting::named(name).ok_or_else(|| unknown_setting(name))?;
-        let normalized = setting.domain().normalize(value);
-        normalized
-            .map(|value| (setting, value))
-            .ok_or_else(|| invalid_value(setting, value))
+        Ok((setting, setting.domain().validate(name, value)?))
     };
     decoder
         .map_iter::<&str, &str>()?
@@ -231,30 +214,23 @@ impl Default for TopicSettings {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SettingKind {
     /// true or false.
-    Boolean,
+    Boolean = 1,
     /// Text.
-    String,
+    String = 2,
     /// 32 bits, signed.
-    Int,
+    Int = 3,
     /// 64 bits, signed.
-    Long,
+    Long = 5,
     /// A floating-point number.
-    Double,
+    Double = 6,
     /// A comma-separated list.
-    List,
+    List = 7,
 }
 
 impl SettingKind {
     /// The number on the wire.
     pub const fn code(self) -> i8 {
-        match self {
-            Self::Boolean => 1,
-            Self::String => 2,
-            Self::Int => 3,
-            Self::Long => 5,
-            Self::Double => 6,
-            Self::List => 7,
-        }
+        self as i8
     }
 }
 
@@ -290,32 +266,21 @@ impl TopicSettings {
         let mut partitioner = None;
         let mut seen = BTreeSet::new();
         for (key, value) in configs {
-            let Some(setting) = Setting::named(key) else {
-                return Err(unknown_setting(key));
-            };
+            let setting = Setting::named(key).ok_or_else(|| unknown_setting(key))?;
             if !seen.insert(setting) {
                 return Err(invalid(key, "is given twice"));
             }
-            let Some(value) = value.as_deref() else {
-                return Err(invalid(key, "has no value"));
-            };
+            let value = value.as_ref().ok_or_else(|| invalid(key, "has no value"))?;
             settings.set(setting, value)?;
             if setting == Setting::Partitioner {
-                let is_routed = value.trim() == Partitioner::Routed.name();
-                partitioner = Some(if is_routed {
-                    Partitioner::Routed
-                } else {
-                    Partitioner::Murmur2
-                });
+                partitioner = Some(Partitioner::from_text(value.trim()).unwrap_or_default());
             }
         }
-        let min = Setting::MinCompactionLagMs;
-        let max = Setting::MaxCompactionLagMs;
-        let min_ms = settings.integer(min);
-        let max_ms = settings.integer(max);
+        let min_ms = settings.min_compaction_lag_ms();
+        let max_ms = settings.max_compaction_lag_ms();
         if min_ms > max_ms {
-            let conflict = format!("({min_ms}) exceeds {} ({max_ms})", max.name());
-            return Err(invalid(min.name(), &conflict));
+            let conflict = format!("({min_ms}) exceeds max.compaction.lag.ms ({max_ms})");
+            return Err(invalid(Setting::MinCompactionLagMs.name(), &conflict));
         }
         if settings.is_compacted() && settings.is_tiered() {
             let conflict = "cannot include compact while remote.storage.enable is true, because \
@@ -334,25 +299,12 @@ impl TopicSettings {
             "must be 0 while corelog.order is none, because a key may then be in several partitions"
         } else if self.is_compacted() {
             "must be 0 while cleanup.policy includes compact, because replicas read the message ids from the log"
-        } else if self
-            .compression()
-            .is_some_and(|stored| stored.codec != Codec::None)
-        {
+        } else if self.codec().is_some_and(|codec| codec != Codec::None) {
             "must be 0 while compression.type names a codec, because replicas read the message ids of uncompressed batches"
         } else {
             return Ok(());
         };
         Err(invalid(Setting::DeduplicationWindowMs.name(), conflict))
-    }
-
-    /// The value of `corelog.deduplication.window.ms`, which is 0 if the topic does not deduplicate messages.
-    pub fn deduplication_window_ms(&self) -> u64 {
-        self.integer(Setting::DeduplicationWindowMs).unsigned_abs()
-    }
-
-    /// The value of `corelog.inline.max.bytes`, or `None` if the topic keeps every payload in its log.
-    pub fn inline_bytes_max(&self) -> Option<usize> {
-        usize::try_from(self.integer(Setting::InlineMaxBytes)).ok()
     }
 
     /// These settings with the `corelog.inline.max.bytes` that was the default in version 0.1.0.
@@ -380,75 +332,45 @@ impl TopicSettings {
         if !self.is_tiered() {
             return Ok(());
         }
-        let limits = [
-            (
-                Setting::LocalRetentionMs,
-                Setting::RetentionMs,
-                self.retention_ms,
-            ),
-            (
-                Setting::LocalRetentionBytes,
-                Setting::RetentionBytes,
-                self.retention_bytes,
-            ),
-        ];
-        for (setting, total_setting, total) in limits {
-            let local = self.local_limit(setting, total);
-            let name = total_setting.name();
+        let (ms, bytes) = (self.local_retention_ms(), self.local_retention_bytes());
+        for (setting, local, total) in [
+            (Setting::RetentionMs, ms, self.retention_ms),
+            (Setting::RetentionBytes, bytes, self.retention_bytes),
+        ] {
+            let local = local_limit(local, total);
+            let name = setting.name();
             let problem = if local.unwrap_or(u64::MAX) > total.unwrap_or(u64::MAX) {
                 "must not exceed"
-            } else if local != total && self.flag(Setting::RemoteCopyDisable) {
+            } else if local != total && self.is_remote_copy_disabled() {
                 "must be -2 while remote.log.copy.disable is true, or equal"
             } else {
                 continue;
             };
-            let reason = format!(
-                "({}) {problem} {name} ({})",
-                format_limit(local),
-                format_limit(total)
-            );
-            return Err(invalid(setting.name(), &reason));
+            let [local, total] = [local, total].map(format_limit);
+            let reason = format!("({local}) {problem} {name} ({total})");
+            return Err(invalid(&format!("local.{name}"), &reason));
         }
         Ok(())
     }
 
-    /// The value of a local retention setting, for which -2 means `total`.
-    fn local_limit(&self, setting: Setting, total: Option<u64>) -> Option<u64> {
-        match self.integer(setting) {
-            -2 => total,
-            limit => u64::try_from(limit).ok(),
-        }
+    fn stored(&self, setting: Setting) -> Option<&str> {
+        self.explicit.values.get(&setting).map(String::as_str)
     }
 
-    /// The value of a boolean setting.
+    /// The value of a boolean setting. Prefer the method of its row.
     pub fn flag(&self, setting: Setting) -> bool {
-        self.explicit.value(setting) == Some("true")
+        setting.domain().read(self.stored(setting))
     }
 
-    /// The items of a list setting that is empty by default.
-    pub fn list(&self, setting: Setting) -> impl Iterator<Item = &str> {
-        list_items(self.explicit.value(setting).unwrap_or_default())
-    }
-
-    /// Whether `remote.storage.enable` is set.
-    pub fn is_tiered(&self) -> bool {
-        self.flag(Setting::RemoteStorage)
-    }
-
-    /// The topic of another cluster that this one mirrors. [`TopicId::ZERO`] makes a topic read-only without a source.
-    pub fn mirror_source(&self) -> Option<TopicId> {
-        corelog_batch::payload::parse_hex(self.explicit.value(Setting::MirrorSource)?).map(TopicId)
-    }
-
-    /// The value of `corelog.leader.zone`, unless it is empty.
-    pub fn leader_zone(&self) -> Option<&str> {
-        let zone = self.explicit.value(Setting::LeaderZone);
-        zone.filter(|zone| !zone.is_empty())
+    /// The value of an integer setting that has no field. Prefer the method of its row.
+    pub fn integer(&self, setting: Setting) -> i64 {
+        assert_eq!(flag_of(setting), 0, "{setting:?} has a field");
+        setting.domain().read(self.stored(setting))
     }
 
     /// The retention limits of both tiers together.
     pub fn retention(&self) -> RetentionLimits {
-        if !self.applies_retention() {
+        if !self.cleanup_policy().deletes {
             return RetentionLimits::default();
         }
         RetentionLimits {
@@ -459,39 +381,25 @@ impl TopicSettings {
 
     /// The effective value of `corelog.retention.wait`. A topic that sets its own `retention.ms` expects data to be gone by then.
     pub fn waits_for_groups(&self) -> bool {
-        match self.explicit.value(Setting::RetentionWait) {
-            Some(value) => value == "true",
-            None => !self.explicit.contains(Setting::RetentionMs),
-        }
+        let default = || !self.explicit.contains(Setting::RetentionMs);
+        self.retention_wait().unwrap_or_else(default)
     }
 
     /// The retention limits of the local log.
     pub fn local_retention(&self) -> RetentionLimits {
         let total = self.retention();
-        if self.is_tiered() {
-            RetentionLimits {
-                ms: self.local_limit(Setting::LocalRetentionMs, total.ms),
-                bytes: self.local_limit(Setting::LocalRetentionBytes, total.bytes),
-            }
-        } else {
-            total
+        if !self.is_tiered() {
+            return total;
+        }
+        RetentionLimits {
+            ms: local_limit(self.local_retention_ms(), total.ms),
+            bytes: local_limit(self.local_retention_bytes(), total.bytes),
         }
     }
 
     /// The ordering contract.
     pub fn contract(&self) -> Contract {
         self.order
-    }
-
-    /// Whether a dead letter blocks the messages that were ordered behind it (`corelog.after_last_attempt`).
-    pub fn pauses_after_last_attempt(&self) -> bool {
-        self.order.is_ordered()
-            && self.explicit.value(Setting::AfterLastAttempt) != Some("continue")
-    }
-
-    /// Whether `corelog.on_gap` is `wait`.
-    pub fn waits_at_gap(&self) -> bool {
-        self.explicit.value(Setting::OnGap) != Some("continue")
     }
 
     /// The settings of this topic's retry topics. They are derived when a record is applied, so
@@ -530,32 +438,25 @@ impl TopicSettings {
     }
 
     fn set(&mut self, setting: Setting, value: &str) -> Result<(), DetailedRejection> {
-        let normalized = setting.domain().normalize(value);
-        let value = normalized.ok_or_else(|| invalid_value(setting, value))?;
-        // `None` for a negative number, which means "no limit".
-        let number = value.parse::<u64>().ok();
-        match (setting, value.as_str()) {
-            (Setting::Durability, "one-disk") => self.durability = Durability::OneDisk,
-            (Setting::Durability, "two-brokers") => self.durability = Durability::TwoBrokers,
-            (Setting::Durability, _) => self.durability = Durability::TwoZones,
-            (Setting::Order, name) => {
-                let named = Contract::ALL.into_iter().find(|order| order.name() == name);
-                self.order = named.ok_or_else(|| invalid_value(setting, name))?;
+        let domain = setting.domain();
+        let value = domain.validate(setting.name(), value)?;
+        let text = Some(value.as_str());
+        match setting {
+            Setting::Durability => self.durability = domain.read(text),
+            Setting::Order => self.order = domain.read(text),
+            Setting::TimestampType => self.timestamp_type = domain.read(text),
+            Setting::Partitioner => {
+                self.placement = KeyPlacement::configured(self.placement, &value)
             }
-            (Setting::TimestampType, "CreateTime") => {
-                self.timestamp_type = TimestampType::CreateTime
+            Setting::MaxMessageBytes => self.max_message_bytes = domain.read(text),
+            Setting::RetentionBytes => self.retention_bytes = domain.read(text),
+            Setting::RetentionMs => self.retention_ms = domain.read(text),
+            Setting::SegmentBytes => self.segment_bytes = domain.read(text),
+            Setting::SegmentMs => self.segment_ms = domain.read(text),
+            // Version 0.1.0 could not decode "no limit".
+            Setting::InlineMaxBytes if domain.read::<i64>(text) < 0 => {
+                self.explicit.remove(setting)
             }
-            (Setting::TimestampType, _) => self.timestamp_type = TimestampType::LogAppendTime,
-            (Setting::Partitioner, name) => {
-                self.placement = KeyPlacement::configured(self.placement, name)
-            }
-            (Setting::MaxMessageBytes, _) => self.max_message_bytes = number.unwrap_or(0) as u32,
-            (Setting::RetentionBytes, _) => self.retention_bytes = number,
-            (Setting::RetentionMs, _) => self.retention_ms = number,
-            (Setting::SegmentBytes, _) => self.segment_bytes = number.unwrap_or(0),
-            (Setting::SegmentMs, _) => self.segment_ms = number.unwrap_or(0),
-            // Version 0.1.0 could not decode this value.
-            (Setting::InlineMaxBytes, "-1") => self.explicit.remove(setting),
             _ => drop(self.explicit.values.insert(setting, value)),
         }
         self.explicit.flags |= flag_of(setting);
@@ -592,45 +493,18 @@ impl TopicSettings {
             Setting::SegmentBytes => self.segment_bytes.to_string(),
             Setting::SegmentMs => self.segment_ms.to_string(),
             Setting::RetentionWait => self.waits_for_groups().to_string(),
-            _ => self
-                .explicit
-                .value(setting)
-                .map_or_else(|| setting.domain().default_value(), String::from),
+            _ => setting.domain().text(self.stored(setting)),
         }
-    }
-
-    /// The value of an integer setting that has no field.
-    ///
-    /// # Panics
-    /// If `setting` is not such a setting.
-    pub fn integer(&self, setting: Setting) -> i64 {
-        let (Domain::Integer { default, .. }, 0) = (setting.domain(), flag_of(setting)) else {
-            unreachable!("{} is not an integer without a field", setting.name());
-        };
-        let explicit = self.explicit.value(setting);
-        explicit
-            .and_then(|value| value.parse().ok())
-            .unwrap_or(default)
-    }
-
-    /// Whether `cleanup.policy` enables retention.
-    fn applies_retention(&self) -> bool {
-        self.has_policy("delete")
     }
 
     /// Whether `cleanup.policy` includes `compact`.
     pub fn is_compacted(&self) -> bool {
-        self.has_policy("compact")
+        self.cleanup_policy().compacts
     }
 
     /// Whether DeleteRecords is allowed. As in Kafka, it is not if the only policy is `compact`.
     pub fn allows_record_deletion(&self) -> bool {
-        self.applies_retention() || !self.is_compacted()
-    }
-
-    fn has_policy(&self, policy: &str) -> bool {
-        let policies = self.explicit.value(Setting::CleanupPolicy);
-        list_items(policies.unwrap_or("delete")).any(|listed| listed == policy)
+        self.cleanup_policy().deletes || !self.is_compacted()
     }
 
     /// The age at which a segment rolls, and by how much it may roll earlier, in milliseconds.
@@ -647,40 +521,27 @@ impl TopicSettings {
             .filter(|ms| is_default && *ms < self.segment_ms);
         match retention_ms.map(|ms| AGE_MS_MIN.max(ms / 8)) {
             Some(age_ms) if age_ms < self.roll_ms() => (age_ms, age_ms / 4),
-            _ => (
-                self.roll_ms(),
-                self.integer(Setting::SegmentJitterMs) as u64,
-            ),
+            _ => (self.roll_ms(), self.segment_jitter_ms()),
         }
     }
 
     /// The age in milliseconds at which a segment rolls, which `max.compaction.lag.ms` can lower.
     pub fn roll_ms(&self) -> u64 {
-        let lag_ms = self
-            .is_compacted()
-            .then(|| self.integer(Setting::MaxCompactionLagMs) as u64);
+        let lag_ms = self.is_compacted().then(|| self.max_compaction_lag_ms());
         self.segment_ms.min(lag_ms.unwrap_or(u64::MAX))
-    }
-
-    /// The value of `min.cleanable.dirty.ratio`, from 0 to 1.
-    pub fn min_dirty_ratio(&self) -> f64 {
-        let explicit = self.explicit.value(Setting::MinCleanableDirtyRatio);
-        explicit.and_then(|ratio| ratio.parse().ok()).unwrap_or(0.5)
     }
 
     /// The compression of stored batches; `None` keeps the producer's.
     pub fn compression(&self) -> Option<Compression> {
-        let name = self.explicit.value(Setting::CompressionType);
-        let (codec, level) = match name.unwrap_or_default() {
-            "uncompressed" => (Codec::None, None),
-            "gzip" => (Codec::Gzip, Some(Setting::GzipLevel)),
-            "snappy" => (Codec::Snappy, None),
-            "lz4" => (Codec::Lz4, None),
-            "zstd" => (Codec::Zstd, Some(Setting::ZstdLevel)),
-            _ if self.deduplication_window_ms() > 0 => (Codec::None, None),
-            _ => return None,
+        let deduplicates = || self.deduplication_window_ms() > 0;
+        let codec = self
+            .codec()
+            .or_else(|| deduplicates().then_some(Codec::None))?;
+        let level = match codec {
+            Codec::Gzip => Some(self.gzip_level()),
+            Codec::Zstd => Some(self.zstd_level()),
+            Codec::None | Codec::Snappy | Codec::Lz4 => None,
         };
-        let level = level.map(|level| self.integer(level) as i32);
         Some(Compression { codec, level })
     }
 
@@ -692,7 +553,7 @@ impl TopicSettings {
             return Err(invalid(key, "is not a list: it can only be set or deleted"));
         }
         if edit.items.len() > SETTING_VALUE_BYTES_MAX {
-            return Err(invalid_value(setting, &edit.items));
+            return Err(setting.domain().reject(key, &edit.items));
         }
         let current = self.value(setting, Partitioner::default());
         let (added, removed) = if edit.appends {
@@ -724,18 +585,15 @@ pub fn unknown_setting(key: &str) -> DetailedRejection {
 
 /// Truncates the key, which is client input and may be as long as a frame.
 fn invalid(key: &str, reason: &str) -> DetailedRejection {
-    let key: String = key.chars().take(100).collect();
-    DetailedRejection::new(Rejection::InvalidConfig, format!("{key} {reason}"))
+    DetailedRejection::new(Rejection::InvalidConfig, format!("{key:.100} {reason}"))
 }
 
-/// Truncates the value, which is client input and may be as long as a frame.
-fn invalid_value(setting: Setting, value: &str) -> DetailedRejection {
-    let value: String = value.chars().take(100).collect();
-    let requirement = setting.domain().requirement();
-    invalid(
-        setting.name(),
-        &format!("is \"{value}\" but must be {requirement}"),
-    )
+/// The value of a local retention setting, for which -2 means `total`.
+fn local_limit(local: i64, total: Option<u64>) -> Option<u64> {
+    match local {
+        -2 => total,
+        limit => u64::try_from(limit).ok(),
+    }
 }
 
 fn format_limit(value: Option<u64>) -> String {

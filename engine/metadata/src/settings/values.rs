@@ -1,7 +1,14 @@
-//! The types of settings whose values also occur in requests.
+//! The types of settings, and of the values in requests that correspond to them.
 
+use alloc::format;
+
+use corelog_base::ids::{BrokerId, PartitionId, TopicId};
 use corelog_base::mutations::{Rule, holds};
+use corelog_batch::{Codec, payload::parse_hex};
 use minicbor::{Decode, Encode};
+
+use super::catalog::list_items;
+use super::row::{Value, choices};
 
 /// The durability of an acknowledged publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
@@ -17,21 +24,14 @@ pub enum Durability {
     TwoZones,
 }
 
+choices!(Durability: OneDisk = "one-disk", TwoBrokers = "two-brokers", TwoZones = "two-zones");
+
 impl Durability {
     /// The number of voting replicas that a partition needs to acknowledge a publish.
     pub const fn min_replicas(self) -> usize {
         match self {
             Self::OneDisk => 1,
             Self::TwoBrokers | Self::TwoZones => 2,
-        }
-    }
-
-    /// The name used in topic configuration and in responses.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::OneDisk => "one-disk",
-            Self::TwoBrokers => "two-brokers",
-            Self::TwoZones => "two-zones",
         }
     }
 }
@@ -75,16 +75,9 @@ pub enum GroupType {
     Share,
 }
 
-impl GroupType {
-    /// The name on the wire.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Classic => "classic",
-            Self::Consumer => "consumer",
-            Self::Share => "share",
-        }
-    }
+choices!(GroupType: Classic = "classic", Consumer = "consumer", Share = "share");
 
+impl GroupType {
     /// Whether this is [`Self::Classic`], which is not encoded.
     pub fn is_classic(&self) -> bool {
         *self == Self::Classic
@@ -102,6 +95,8 @@ pub enum Isolation {
     #[n(1)]
     ReadCommitted,
 }
+
+choices!(Isolation: ReadCommitted = "read_committed", ReadUncommitted = "read_uncommitted");
 
 impl Isolation {
     /// Whether this is [`Self::ReadUncommitted`], which is not encoded.
@@ -127,25 +122,9 @@ pub enum Contract {
     PausePartition,
 }
 
+choices!(Contract: DeadLetter = "none", ConvergeByVersion = "version", PauseKey = "key", PausePartition = "partition");
+
 impl Contract {
-    /// All contracts.
-    pub const ALL: [Self; 4] = [
-        Self::DeadLetter,
-        Self::ConvergeByVersion,
-        Self::PauseKey,
-        Self::PausePartition,
-    ];
-
-    /// The value of `corelog.order`.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::DeadLetter => "none",
-            Self::ConvergeByVersion => "version",
-            Self::PauseKey => "key",
-            Self::PausePartition => "partition",
-        }
-    }
-
     /// Whether a failed message blocks its successors.
     pub const fn is_ordered(self) -> bool {
         matches!(self, Self::PauseKey | Self::PausePartition)
@@ -154,5 +133,81 @@ impl Contract {
     /// Whether a key may move only in a cutover, because its messages are ordered or have ascending versions.
     pub fn needs_cutover(self) -> bool {
         self.is_ordered() || (self == Self::ConvergeByVersion && holds(Rule::VersionedCutover))
+    }
+}
+
+/// What happens to the messages that are ordered behind a dead letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AfterLastAttempt {
+    /// They wait until it is redriven or skipped.
+    Pause,
+    /// They are delivered.
+    Continue,
+}
+
+choices!(AfterLastAttempt: Pause = "pause", Continue = "continue");
+
+/// What an ordered group does when retention has deleted messages that it had not received.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OnGap {
+    /// It waits for an operator.
+    Wait,
+    /// It delivers the messages that remain.
+    Continue,
+}
+
+choices!(OnGap: Wait = "wait", Continue = "continue");
+
+/// The value of `cleanup.policy`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CleanupPolicy {
+    pub(super) deletes: bool,
+    pub(super) compacts: bool,
+}
+
+impl Value<'_> for CleanupPolicy {
+    fn from_text(text: &str) -> Option<Self> {
+        let has = |policy| list_items(text).any(|listed| listed == policy);
+        let (deletes, compacts) = (has("delete"), has("compact"));
+        Some(Self { deletes, compacts })
+    }
+}
+
+/// The replicas to which a throttle applies (KIP-73).
+#[derive(Clone, Copy, Debug)]
+pub struct ReplicaList<'a>(&'a str);
+
+impl ReplicaList<'_> {
+    /// Whether the list covers the replica of a partition on `broker`.
+    pub fn contains(self, id: PartitionId, broker: BrokerId) -> bool {
+        let pair = format!("{}:{broker}", id.partition);
+        list_items(self.0).any(|item| item == "*" || item == pair)
+    }
+}
+
+impl<'a> Value<'a> for ReplicaList<'a> {
+    fn from_text(text: &'a str) -> Option<Self> {
+        Some(Self(text))
+    }
+}
+
+/// `None` keeps the producer's codec.
+impl Value<'_> for Option<Codec> {
+    fn from_text(text: &str) -> Option<Self> {
+        Some(match text {
+            "producer" => None,
+            "uncompressed" => Some(Codec::None),
+            "gzip" => Some(Codec::Gzip),
+            "snappy" => Some(Codec::Snappy),
+            "lz4" => Some(Codec::Lz4),
+            "zstd" => Some(Codec::Zstd),
+            _ => return None,
+        })
+    }
+}
+
+impl Value<'_> for TopicId {
+    fn from_text(text: &str) -> Option<Self> {
+        parse_hex(text).map(Self)
     }
 }

@@ -28,7 +28,7 @@ use super::{NOT_IN_METADATA, PartitionEvent, Replica};
 use crate::context::{Context, Environment};
 use crate::ids::{LeaderEpoch, LogId, Offset};
 use crate::log::{ClosedSegment, Compacted, LogPhase, TombstonePass};
-use crate::metadata::{Setting, TopicSettings};
+use crate::metadata::TopicSettings;
 use crate::mutations::{Rule, holds};
 use crate::time::Monotonic;
 
@@ -390,7 +390,7 @@ impl Replica {
 
     /// The offset below which tombstones may be removed, if the log has any.
     fn expired_tombstones(&self, settings: &TopicSettings, env: &Environment) -> Option<Offset> {
-        let retention_ms = settings.integer(Setting::DeleteRetentionMs) as u64;
+        let retention_ms = settings.delete_retention_ms();
         let now_ms = env.now.for_expiry().wall.0;
         let horizon = self.compaction_horizon();
         let passes = self.log().compacted()?.tombstones.iter();
@@ -412,8 +412,8 @@ impl Replica {
         let clean = self.log().clean_offset();
         let now_ms = env.now.for_expiry().wall.0;
         let age_ms = |segment: &ClosedSegment| now_ms.saturating_sub(segment.last_append_ms);
-        let [min_lag_ms, max_lag_ms] = [Setting::MinCompactionLagMs, Setting::MaxCompactionLagMs]
-            .map(|setting| settings.integer(setting) as u64);
+        let min_lag_ms = settings.min_compaction_lag_ms();
+        let max_lag_ms = settings.max_compaction_lag_ms();
         let dirty = segments.iter().skip_while(|segment| segment.end <= clean);
         let mut dirty =
             dirty.take_while(|segment| segment.end <= stable && age_ms(segment) >= min_lag_ms);

@@ -163,10 +163,7 @@ fn reset_topic_setting_returns_to_the_cluster_default() {
     let topic = create(&mut image, "orders", &mut sequential_ids());
     let created = image.topic(topic).unwrap().settings.clone();
     assert_eq!(
-        (
-            created.integer(Setting::MinInsyncReplicas),
-            created.retention_ms
-        ),
+        (created.min_insync_replicas(), created.retention_ms),
         (2, None)
     );
     assert!(!created.explicit.contains(Setting::RetentionMs));

@@ -1,11 +1,12 @@
 //! Storage of topic settings, and concurrent changes of them.
 
-use alloc::{format, vec};
+use alloc::{format, string::ToString, vec};
 
 use super::{config, create, image_with_broker, request, sequential_ids};
 use crate::controller::{TopicChange, TopicDefaults, change_topic, delete_topic};
 use crate::ids::TopicId;
 use crate::log::LogSettings;
+use crate::metadata::settings::Domain;
 use crate::metadata::{
     ApplyError, Image, ListEdit, MetadataRecord, Partitioner, Setting, TopicSettings,
 };
@@ -96,7 +97,7 @@ fn changes_computed_from_a_stale_image_are_not_applied() {
         (changed.partition_count(), changed.settings.segment_ms),
         (2, 6)
     );
-    assert_eq!(changed.settings.integer(Setting::MinInsyncReplicas), 2);
+    assert_eq!(changed.settings.min_insync_replicas(), 2);
 }
 
 #[test]
@@ -183,4 +184,16 @@ fn long_settings_of_all_topics_fit_in_a_snapshot() {
     create(&mut image, &request("short", 1), &mut ids);
     let topic = image.topic_named("default", "topic-0").unwrap().id;
     record_for(&image, &set(topic, "retention.ms", "1"));
+}
+
+#[test]
+fn the_fields_of_a_new_topic_have_the_defaults_of_their_rows() {
+    for described in TopicSettings::default().describe(Partitioner::default()) {
+        let default = match Setting::named(described.name).unwrap().domain() {
+            Domain::Integer { default, .. } => default.to_string(),
+            Domain::Choice(names) => names[0].into(),
+            _ => continue,
+        };
+        assert_eq!(described.value, default, "{}", described.name);
+    }
 }
