@@ -6,10 +6,9 @@ use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 
 use super::{
-    ConsumerFailure, Correction, DeadLetterRef, DeadLetterState, FindCopies, FoundCopies, Holder,
-    InspectedMessage, Inspection, KeyQuery, Outcome, PausedKey, RedriveCandidate, SessionEnd,
-    SessionLeases, Settled, Settlement, ShareStatus, UnfinishedKeys, WorkerReservation,
-    WorkerState,
+    ConsumerFailure, Correction, DeadLetterRef, DeadLetterState, FindCopies, FoundCopies,
+    InspectedMessage, Inspection, KeyQuery, PausedKey, RedriveCandidate, SessionEnd, SessionLeases,
+    Settled, Settlement, ShareStatus, UnfinishedKeys, WorkerReservation, WorkerState,
 };
 use crate::ids::{Offset, PartitionId, PartitionIndex};
 use crate::producer::Voids;
@@ -42,7 +41,7 @@ requests! {
     #[n(0)]
     Settle(#[n(0)] settlements: Vec<Settlement>) -> Vec<Result<Settled, Rejection>> {
         access: Access::Consume,
-        retry: retry_safety(settlements),
+        retry: RetrySafety::Idempotent,
         needs_writable_log: true,
     }
 
@@ -229,18 +228,5 @@ requests! {
         access: Access::Inspect,
         retry: RetrySafety::ReadOnly,
         needs_writable_log: false,
-    }
-}
-
-/// A session names no lease, so its second release of a message could apply to that message's next delivery.
-fn retry_safety(settlements: &[Settlement]) -> RetrySafety {
-    let is_idempotent = |settlement: &Settlement| {
-        matches!(settlement.holder, Holder::Receipt(_))
-            || matches!(settlement.outcome, Outcome::Ack | Outcome::Extend(_))
-    };
-    if settlements.iter().all(is_idempotent) {
-        RetrySafety::Idempotent
-    } else {
-        RetrySafety::Never
     }
 }

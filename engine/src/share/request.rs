@@ -336,14 +336,11 @@ pub struct Settlement {
 }
 
 /// The holder of a delivery.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
 pub enum Holder {
-    /// The lease in a verified receipt.
+    /// The lease in a verified receipt, or the one that a Kafka share session has recorded.
     #[n(0)]
     Receipt(#[n(0)] LeaseId),
-    /// A Kafka share session.
-    #[n(1)]
-    Session(#[n(0)] SessionId),
 }
 
 /// The outcome of a delivery.

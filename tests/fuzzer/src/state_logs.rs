@@ -105,7 +105,7 @@ fn retry_samples() -> Vec<Vec<u8>> {
     let sets = [
         encode(&(22, [(offsets, [7, 8], 100, 1_000)]), 0),
         encode(&(23, (lease, offsets)), 0),
-        encode(&(24, (1, (1, None::<u8>, 0, offsets))), 0),
+        encode(&(24, (1, (1, 0, offsets))), 0),
     ];
     samples.extend(sets.map(|entry| [&[2], &entry[..]].concat()));
     samples

@@ -2,7 +2,6 @@
 
 use alloc::vec::Vec;
 
-use crate::share::state::Budget;
 use crate::share::tables::Tables;
 
 use super::draining::Draining;
@@ -384,7 +383,7 @@ pub fn redrive_corrected(
     {
         return Err(Rejection::Overloaded);
     }
-    let Some(entry) = redrives.mark(sequence) else {
+    let Some(entry) = redrives.close(sequence, false) else {
         return Ok(false);
     };
     state.write(Entry::Redrive(entry));
@@ -404,10 +403,10 @@ pub fn redrive(
     redrives: &mut Redrives,
     draining: &Draining,
     state: &mut State,
-    budget: &mut Budget,
     cx: &mut ShareContext,
 ) {
-    while !budget.is_spent()
+    state.begin_work(cx);
+    while state.has_budget()
         && !state.progress.is_purging
         && state.parked.redriven_ready() < cx.settings.redriven_ready_max
         && state.dead_letters.len() < cx.settings.dead_letters_pending_max
@@ -425,7 +424,7 @@ pub fn redrive(
         if (resumes_key || is_added) && !state.admits_copy(message.bytes(), cx) {
             break;
         }
-        budget.spend_row(message.bytes());
+        state.spend_row(message.bytes());
         if let Some(entry) = redrives.advance(resumes_key || is_added, cx) {
             state.write(Entry::Redrive(entry));
         }

@@ -51,7 +51,7 @@ pub fn discard(
         if !previous.is_open() {
             return Some(previous);
         }
-        let entry = redrives.discard(dead_letter.sequence)?;
+        let entry = redrives.close(dead_letter.sequence, true)?;
         state.write(Entry::Redrive(entry));
         let totals = &mut state.progress.totals;
         totals.discarded = Some(totals.discarded.unwrap_or(0).saturating_add(1));

@@ -6,7 +6,7 @@
 
 use crate::mutations::{Rule, holds};
 use crate::producer::Voids;
-use crate::share::state::{Budget, State};
+use crate::share::state::State;
 use crate::share::tables::entry::{Entry, KeyHash, Reason};
 use crate::share::{LeaseId, ShareContext, SubscriptionKind};
 
@@ -39,13 +39,14 @@ impl Purge {
     }
 
     /// Removes the next deleted messages.
-    pub fn advance(&mut self, state: &mut State, budget: &mut Budget, cx: &mut ShareContext) {
-        while state.progress.is_purging && !budget.is_spent() {
+    pub fn advance(&mut self, state: &mut State, cx: &mut ShareContext) {
+        state.begin_work(cx);
+        while state.progress.is_purging && state.has_budget() {
             match self.step(state) {
                 Some(next) => *self = next,
                 None => state.progress.is_purging = false,
             }
-            budget.spend_row(0);
+            state.spend_row(0);
             state.end_transition(cx);
         }
     }

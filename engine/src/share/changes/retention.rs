@@ -7,7 +7,6 @@
 
 use core::ops::Range;
 
-use crate::share::state::Budget;
 use crate::share::tables::entry::{Entry, Gap, KeyHash, ParkedMessage, Reason};
 
 use crate::share::source::cache::{Lookup, SourceCache};
@@ -17,15 +16,10 @@ use crate::ids::Offset;
 use crate::mutations::{Rule, holds};
 use crate::share::{PausedKey, ShareContext, SubscriptionKind};
 
-/// Returns whether the state changed.
-pub fn expire(
-    state: &mut State,
-    source: &SourceCache,
-    budget: &mut Budget,
-    cx: &mut ShareContext,
-) -> bool {
-    let mut is_changed = false;
-    while !budget.is_spent() {
+pub fn expire(state: &mut State, source: &SourceCache, cx: &mut ShareContext) {
+    state.begin_work(cx);
+
+    while state.has_budget() {
         let window = &state.window;
         let ready = window.ready().next().map(|(offset, _)| offset);
         let next = [
@@ -50,11 +44,10 @@ pub fn expire(
         } else {
             break;
         }
-        budget.spend_row(0);
+        state.spend_row(0);
         state.end_transition(cx);
-        is_changed = true;
+        state.has_more_work = true;
     }
-    is_changed
 }
 
 /// Removes a message from the window, because the source no longer has it. It counts as a message of `key`.

@@ -21,7 +21,7 @@ use crate::share::failures::retries;
 use crate::share::source::buffers::{Buffers, capacity_bytes};
 use crate::share::source::cache::Lookup;
 use crate::share::source::copies::within;
-use crate::share::state::{Budget, State};
+use crate::share::state::State;
 use crate::share::tables::entry::{CopyRef, Entry, KeyHash, Order, ParkedMessage, Reason, Row};
 use crate::share::waiting::delays;
 use crate::share::{LeaseId, ShareContext};
@@ -101,16 +101,11 @@ impl Revision {
     }
 
     /// Starts a pass if one is due, and continues as far as the content is buffered.
-    pub fn advance(
-        &mut self,
-        state: &mut State,
-        buffers: &mut Buffers,
-        budget: &mut Budget,
-        cx: &mut ShareContext,
-    ) {
+    pub fn advance(&mut self, state: &mut State, buffers: &mut Buffers, cx: &mut ShareContext) {
         self.start_if_due(state, cx);
+        state.begin_work(cx);
         self.position = None;
-        while (state.progress.is_rekeying || self.settings.is_some()) && !budget.is_spent() {
+        while (state.progress.is_rekeying || self.settings.is_some()) && state.has_budget() {
             let is_rekeying = state.progress.is_rekeying;
             let in_window = state
                 .window
@@ -124,20 +119,21 @@ impl Revision {
                 state.progress.retry_settings =
                     self.settings.take().or(state.progress.retry_settings);
                 // The other kind of pass may be due now.
-                return budget.spend(usize::MAX);
+                state.has_more_work = true;
+                return;
             };
             self.cursor = offset;
             let is_done = !cx.is_congested
                 && if is_rekeying {
                     self.rekey(state, buffers, cx)
                 } else {
-                    retries::revise(offset, state, &mut buffers.copies, budget, cx)
+                    retries::revise(offset, state, &mut buffers.copies, cx)
                 };
             if !is_done {
                 return;
             }
             self.cursor = offset + 1;
-            budget.spend_row(0);
+            state.spend_row(0);
             state.end_transition(cx);
         }
     }

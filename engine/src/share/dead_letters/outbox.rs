@@ -75,17 +75,12 @@ pub struct OutboxState {
 /// A logged transition of an outbox: an intent or its end.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct OutboxEntry {
+    /// The state afterward.
     #[n(0)]
-    state: OutboxState,
-    #[n(1)]
-    completed: u32,
-}
-
-impl OutboxEntry {
+    pub state: OutboxState,
     /// The number of dead letters that leave the head of the queue.
-    pub fn completed(&self) -> u32 {
-        self.completed
-    }
+    #[n(1)]
+    pub completed: u32,
 }
 
 #[derive(Debug)]
@@ -103,7 +98,8 @@ enum Phase {
 #[derive(Debug)]
 pub struct Outbox {
     log: PartitionId,
-    state: OutboxState,
+    /// A replay or a snapshot sets it.
+    pub state: OutboxState,
     phase: Phase,
     consecutive_failures: u32,
 }
@@ -131,22 +127,6 @@ impl Outbox {
             phase: Phase::Idle,
             consecutive_failures: 0,
         }
-    }
-
-    /// The state for a snapshot.
-    pub fn state(&self) -> &OutboxState {
-        &self.state
-    }
-
-    /// Loads a snapshot.
-    pub fn restore(&mut self, state: OutboxState) {
-        self.state = state;
-    }
-
-    /// Replays an entry. Returns [`OutboxEntry::completed`].
-    pub fn apply(&mut self, entry: &OutboxEntry) -> u32 {
-        self.state = entry.state.clone();
-        entry.completed
     }
 
     /// How many dead letters [`Self::submit`] accepts now. Call it only if the queue is not empty,

@@ -157,7 +157,8 @@ impl Scan {
 #[derive(Debug)]
 pub struct Redrives {
     log: PartitionId,
-    state: RedrivesState,
+    /// A snapshot sets it.
+    pub state: RedrivesState,
     scans: BTreeMap<RedriveId, Scan>,
     reading: Option<RedriveId>,
     /// Whether a query for the progress of another log is in flight.
@@ -189,16 +190,6 @@ impl Redrives {
 
             polled_at: Monotonic::default(),
         }
-    }
-
-    /// The state for a snapshot.
-    pub fn state(&self) -> &RedrivesState {
-        &self.state
-    }
-
-    /// Loads a snapshot.
-    pub fn restore(&mut self, state: RedrivesState) {
-        self.state = state;
     }
 
     /// Replays an entry.
@@ -498,33 +489,19 @@ impl Redrives {
         Some(entry)
     }
 
-    /// Marks a failure that no redrive has read, unless it is marked or there is no room. The entry must be in the same
-    /// append as the message.
-    pub fn mark(&mut self, sequence: u64) -> Option<RedriveEntry> {
-        self.close(sequence, false)
-    }
-
-    /// Like [`Self::mark`], for a failure that is given up.
-    pub fn discard(&mut self, sequence: u64) -> Option<RedriveEntry> {
-        self.close(sequence, true)
-    }
-
     /// Whether a failure was redriven or discarded.
     pub fn closure_of(&self, sequence: u64) -> Option<DeadLetterState> {
-        let RedrivesState {
-            redriven,
-            discarded,
-            ..
-        } = &self.state;
-        if discarded.as_ref().is_some_and(|set| set.contains(sequence)) {
+        let discarded = self.state.discarded.as_ref();
+        if discarded.is_some_and(|set| set.contains(sequence)) {
             return Some(DeadLetterState::Discarded);
         }
-        redriven
-            .contains(sequence)
-            .then_some(DeadLetterState::Redriven)
+        let is_redriven = self.state.redriven.contains(sequence);
+        is_redriven.then_some(DeadLetterState::Redriven)
     }
 
-    fn close(&mut self, sequence: u64, is_discard: bool) -> Option<RedriveEntry> {
+    /// Marks a failure that no redrive has read as redriven or discarded, unless it is marked or there is no room. The entry must be
+    /// in the same append as the message.
+    pub fn close(&mut self, sequence: u64, is_discard: bool) -> Option<RedriveEntry> {
         let redriven = &self.state.redriven;
         if redriven.contains(sequence) || !redriven.has_capacity_for(sequence) {
             return None;

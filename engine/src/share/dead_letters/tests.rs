@@ -156,7 +156,7 @@ impl World {
             let (_, publish) = self.submit(outbox, queue);
             let result = self.store(&publish);
             let entry = self.after(0, |cx| outbox.on_response(result, cx));
-            queue = &queue[entry.unwrap().completed() as usize..];
+            queue = &queue[entry.unwrap().completed as usize..];
         }
     }
 
@@ -411,10 +411,9 @@ fn crash_and_stale_leader_leave_one_dead_letter_per_failure() {
         // The queue has grown and the group has another dead-letter topic, but the intent still applies.
         let second = world.use_topic("other");
         let mut outbox = Outbox::new(world.log);
-        assert_eq!(
-            outbox.apply(&decode(&encode(&intent.unwrap(), 0)).unwrap()),
-            0
-        );
+        let intent: OutboxEntry = decode(&encode(&intent.unwrap(), 0)).unwrap();
+        assert_eq!(intent.completed, 0);
+        outbox.state = intent.state;
         world.drain(&mut outbox, &failed(1..5));
         world.policy.dead_letter_topic = "dlq".into();
         world.drain(&mut outbox, &failed([5]));
@@ -493,7 +492,7 @@ fn outbox_follows_the_partitioner_with_one_producer_id() {
         let entry = world.after(0, |cx| {
             outbox.on_response(Err(Rejection::DuplicateSequence), cx)
         });
-        queue.drain(..entry.unwrap().completed() as usize);
+        queue.drain(..entry.unwrap().completed as usize);
         sent.push(publish);
     }
     let partitions = sent.iter().map(|publish| publish.partition.partition.get());
@@ -510,7 +509,7 @@ fn outbox_follows_the_partitioner_with_one_producer_id() {
     let entry = world.after(0, |cx| {
         outbox.on_response(Err(Rejection::WrongPartition), cx)
     });
-    assert_eq!(entry.unwrap().completed(), 0);
+    assert_eq!(entry.unwrap().completed, 0);
     assert!(world.submit(&mut outbox, &failed([4])).0.is_some());
 }
 
@@ -556,7 +555,7 @@ fn overlapping_redrives_deliver_their_scope_once_across_failovers() {
     let mut durable = Redrives::new(world.log);
     for _ in 0..30 {
         let mut leader = Redrives::new(world.log);
-        leader.restore(decode(&encode(durable.state(), 0)).unwrap());
+        leader.state = decode(&encode(&durable.state, 0)).unwrap();
         let (offsets, entries) = world.redrive(&mut leader, 60);
         delivered.extend(offsets);
         entries.iter().for_each(|entry| durable.apply(entry));

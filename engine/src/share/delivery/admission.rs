@@ -6,7 +6,7 @@ use crate::share::ShareContext;
 use crate::share::changes::draining::Draining;
 use crate::share::source::batch::SourceBatch;
 use crate::share::source::cache::{Lookup, SourceCache};
-use crate::share::state::{Budget, State};
+use crate::share::state::State;
 use crate::share::tables::entry::Admitted;
 use crate::share::waiting::delays::{self, Delayed};
 
@@ -21,7 +21,6 @@ pub fn advance(
     state: &mut State,
     source: &SourceCache,
     draining: &mut Draining,
-    budget: &mut Budget,
     cx: &mut ShareContext,
 ) -> bool {
     let start = state.progress.frontier;
@@ -31,7 +30,6 @@ pub fn advance(
     let mut step = Step {
         state,
         draining,
-        budget,
         records_left,
         admitted: Admitted::default(),
         admitted_bytes: 0,
@@ -57,7 +55,7 @@ pub fn advance(
 struct Step<'a> {
     state: &'a mut State,
     draining: &'a mut Draining,
-    budget: &'a mut Budget,
+
     records_left: u64,
     admitted: Admitted,
     admitted_bytes: usize,
@@ -90,7 +88,7 @@ impl Step<'_> {
             if key.is_ordered() && self.state.parked.is_tombstone(offset) {
                 // A reset has kept its copy.
             } else if let Some(delayed) = Delayed::find(batch, offset, cx) {
-                if !delayed.store(key, self.state, self.budget, cx) {
+                if !delayed.store(key, self.state, cx) {
                     return offset;
                 }
             } else {
@@ -104,7 +102,7 @@ impl Step<'_> {
                 self.admitted_bytes += record_bytes;
             }
             self.records_left -= 1;
-            self.budget
+            self.state
                 .spend(MESSAGE_COST + record.key.map_or(0, <[u8]>::len));
         }
         batch.end()

@@ -15,14 +15,14 @@ use crate::limits::{DELAY_MS_MAX, LEASE_MS};
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::source::copies::Copies;
-use crate::share::state::{Budget, State};
+use crate::share::state::State;
 use crate::share::tables::entry::{
     Entry, FailedDelivery, Lease, Phase, Reason, Row, SettledSet, SettlementKind,
 };
 use crate::share::tables::offsets::Offsets;
 use crate::share::{
-    ERROR_BYTES_MAX, ErrorClass, Failure, Holder, Outcome, SessionEnd, SessionLeases, Settled,
-    Settlement, ShareContext,
+    ERROR_BYTES_MAX, ErrorClass, Failure, Holder, LeaseId, Outcome, SessionEnd, SessionLeases,
+    Settled, Settlement, ShareContext,
 };
 
 /// The most keys that are remembered in [`State::expired_runs`].
@@ -36,14 +36,7 @@ pub fn settle_all(
     cx: &mut ShareContext,
 ) -> Vec<Result<Settled, Rejection>> {
     let mut order = Vec::from_iter(0..settlements.len());
-    order.sort_by_key(|index| match settlements[*index] {
-        Settlement {
-            holder: Holder::Receipt(lease),
-            first,
-            ..
-        } => (lease.0, first),
-        Settlement { first, .. } => (0, first),
-    });
+    order.sort_by_key(|index| (settlements[*index].holder, settlements[*index].first));
     let mut step = Step {
         state,
         copies,
@@ -77,23 +70,12 @@ impl<'a> Step<'a> {
         settlement: &'a Settlement,
         cx: &mut ShareContext,
     ) -> Result<Settled, Rejection> {
-        let Settlement {
-            holder,
-            first,
-            count,
-            outcome,
-        } = settlement;
+        let (first, outcome) = (settlement.first.0, &settlement.outcome);
         validate(settlement)?;
-        let offsets = first.0
-            ..first
-                .0
-                .checked_add((*count).into())
-                .ok_or(Rejection::StaleReceipt)?;
-        if self
-            .open
-            .as_ref()
-            .is_some_and(|open| open.outcome != outcome || first.0 < open.offsets.end())
-        {
+        let end = first.checked_add(settlement.count.into());
+        let offsets = first..end.ok_or(Rejection::StaleReceipt)?;
+        let is_apart = |open: &Change| open.outcome != outcome || first < open.offsets.end();
+        if self.open.as_ref().is_some_and(is_apart) {
             self.write(cx);
         }
         let checked = offsets.clone().try_fold(false, |is_held, offset| {
@@ -105,7 +87,7 @@ impl<'a> Step<'a> {
         }
         for offset in offsets {
             // The others were settled before, or have just been recalled.
-            if let Some((row, lease)) = held_at(offset, *holder, self.state) {
+            if let Some((row, lease)) = held_at(offset, settlement.holder, self.state) {
                 self.apply(offset, row, lease, outcome, cx);
             }
         }
@@ -156,12 +138,10 @@ impl<'a> Step<'a> {
 
     fn on_not_held(&mut self, settlement: &Settlement, cx: &ShareContext) {
         let state = &mut *self.state;
-        let may_be_newer = match settlement.holder {
-            Holder::Receipt(lease) => lease.0 > state.progress.last_lease,
-            Holder::Session(_) => true,
-        };
         // A deposed leader does not know the leases of its successor, and must not report them as stale or already settled.
-        if may_be_newer && state.journal.batch_bytes() == 0 {
+        if settlement.holder > Holder::Receipt(LeaseId(state.progress.last_lease))
+            && state.journal.batch_bytes() == 0
+        {
             state.write_progress();
         }
         // A worker whose calls time out reports its failures after their leases have expired.
@@ -243,13 +223,9 @@ impl<'a> Step<'a> {
     }
 }
 
-fn held_at(offset: u64, holder: Holder, state: &State) -> Option<(Row, Lease)> {
+fn held_at(offset: u64, Holder::Receipt(id): Holder, state: &State) -> Option<(Row, Lease)> {
     let (row, lease) = state.window.leased_at(offset)?;
-    let is_holder = match holder {
-        Holder::Receipt(id) => lease.id == id || (!holds(Rule::ReceiptOfLease) && id < lease.id),
-        Holder::Session(session) => lease.session == Some(session),
-    };
-    is_holder.then_some((row, *lease))
+    (lease.id == id || (!holds(Rule::ReceiptOfLease) && id < lease.id)).then_some((row, *lease))
 }
 
 /// Whether the outstanding messages of the row's key are a run. They may be unrelated if the order has changed during the lease.
@@ -271,16 +247,7 @@ fn recall(from: u64, row: Row, lease: &Lease, state: &mut State) {
         let rest = Offsets::from_iter(
             outstanding.filter(|offset| state.window.leased_at(*offset).is_some()),
         );
-        // A session may lease a recalled message again, and must not mistake the recall for the outcome of that lease.
-        end_lease(
-            &Lease {
-                session: None,
-                ..*lease
-            },
-            SettlementKind::Recall,
-            rest,
-            state,
-        );
+        end_lease(lease, SettlementKind::Recall, rest, state);
     }
 }
 
@@ -298,7 +265,6 @@ fn end_lease(lease: &Lease, kind: SettlementKind, offsets: Offsets, state: &mut 
     state.progress.last_settlement += offsets.ranges().len() as u64;
     let settled = SettledSet {
         lease: lease.id,
-        session: lease.session,
         kind,
         offsets,
     };
@@ -375,7 +341,7 @@ fn extended(lease: Lease, duration_ms: u32, cx: &ShareContext) -> Result<Lease, 
     })
 }
 
-pub fn expire_leases(state: &mut State, budget: &mut Budget, cx: &mut ShareContext) {
+pub fn expire_leases(state: &mut State, cx: &mut ShareContext) {
     let now = cx.now.monotonic;
     if state
         .window
@@ -383,12 +349,13 @@ pub fn expire_leases(state: &mut State, budget: &mut Budget, cx: &mut ShareConte
         .next()
         .is_some_and(|lease| lease.deadline <= now)
     {
+        state.begin_work(cx);
         for offset in state.window.leased_offsets(|lease| lease.deadline <= now) {
-            if budget.is_spent() {
+            if !state.has_budget() {
                 return;
             }
             expire(offset, "the lease expired", None, state, cx);
-            budget.spend_row(0);
+            state.spend_row(0);
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::rejection::Rejection;
 use crate::share::message::{History, Message, truncated};
 use crate::share::source::buffers::Buffers;
 use crate::share::source::copies::Copies;
-use crate::share::state::{Budget, State};
+use crate::share::state::State;
 use crate::share::tables::entry::{
     Entry, FailedDelivery, Format, KeyHash, ParkedMessage, Reason, listed_key,
 };
@@ -33,11 +33,11 @@ pub fn park_failed(
     state: &mut State,
     buffers: &mut Buffers,
     undecided: Option<u64>,
-    budget: &mut Budget,
     cx: &mut ShareContext,
 ) {
+    state.begin_work(cx);
     let mut has_progress = true;
-    while has_progress && !budget.is_spent() {
+    while has_progress && state.has_budget() {
         has_progress = false;
         for is_parked in [true, false] {
             // Whether the expiry of `undecided` counts against it depends on the responses of the other logs.
@@ -48,7 +48,7 @@ pub fn park_failed(
             };
             let delivery = delivery.clone();
             if let Some(message) = take_content(offset, is_parked, state, buffers, cx) {
-                budget.spend_row(message.bytes() + delivery.failure.error.len());
+                state.spend_row(message.bytes() + delivery.failure.error.len());
                 park(message, &delivery, state, cx);
                 state.write_removal(offset);
                 state.end_transition(cx);
@@ -230,13 +230,7 @@ pub fn settings_hash(cx: &ShareContext) -> u32 {
 }
 
 /// Applies the current settings to the parked message at `offset`. Returns `false` if its copy must be read first.
-pub fn revise(
-    offset: u64,
-    state: &mut State,
-    copies: &mut Copies,
-    budget: &mut Budget,
-    cx: &ShareContext,
-) -> bool {
+pub fn revise(offset: u64, state: &mut State, copies: &mut Copies, cx: &ShareContext) -> bool {
     let Some(row) = state
         .parked
         .get(offset)
@@ -262,7 +256,7 @@ pub fn revise(
         // A failure that an outage or another message may have caused is not the last one, whatever the limits.
         let is_own = failure.class == ErrorClass::Transient && history.excused_attempts.is_none();
         if is_own && !is_within_limits(history, history.own_failures(), due_ms, cx) {
-            budget.spend(message.bytes());
+            state.spend(message.bytes());
             give_up(message, row.key, state, cx);
         } else if due_ms != row.due_ms {
             state.write(Entry::ParkedRow(offset, ParkedMessage { due_ms, ..row }));
@@ -327,11 +321,8 @@ fn dead_letter(mut message: Message, state: &mut State, cx: &ShareContext) {
         message,
     ));
     let second = cx.now.wall.0 / 1_000;
-    let count = state
-        .dead_letters
-        .rates()
-        .get(&second)
-        .map_or(1, |count| count.saturating_add(1));
+    let earlier = state.dead_letters.per_second.get(&second);
+    let count = earlier.map_or(1, |count| count.saturating_add(1));
     state.write(Entry::DeadLetterRate(second, count));
 }
 

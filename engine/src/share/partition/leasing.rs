@@ -9,7 +9,6 @@ use crate::share::delivery::selection::{Limits, Offer, Selection};
 use crate::share::failures::isolation::Standing;
 use crate::share::source::buffers::{self, Needs};
 use crate::share::source::cache::Lookup;
-use crate::share::state::Budget;
 use crate::share::tables::entry::Reason;
 use crate::share::waiting::spill::Demand;
 use crate::share::{Availability, LeaseRequest, Leased, Recipient, ShareContext, WorkerId};
@@ -34,7 +33,8 @@ impl SharePartition {
             Gate::AwaitingSources => return self.await_sources(cx),
             Gate::Closed(_) => return Availability::Empty,
         }
-        let mut has_more_work = self.fill_window(cx);
+        self.state.has_more_work = false;
+        self.fill_window(cx);
         let offer = self.offer(known_worker(worker), cx);
         if let Ok(offer) = offer
             && let Some(next) = Selection::new(Limits::NEXT, offer, &self.state, &self.buffers, cx)
@@ -42,17 +42,17 @@ impl SharePartition {
             return next.availability(&self.state, cx);
         }
         self.is_starved = offer.is_ok();
-        has_more_work |= self.sweep(cx);
+        self.sweep(cx);
         self.state.flush(cx);
         self.update_buffers(cx);
-        if has_more_work || !cx.effects.is_empty() {
+        if self.state.has_more_work || !cx.effects.is_empty() {
             self.next_wake = Some(cx.now.monotonic);
         }
         // `Empty` would let a fetch with a short timeout wrongly report that the group has caught up.
         let is_loading = self.buffers.is_loading()
             || self.buffers.awaits_turn
             || self.passes_deleted_offsets(cx);
-        if has_more_work || is_loading || offer == Err(Standing::Asking) {
+        if self.state.has_more_work || is_loading || offer == Err(Standing::Asking) {
             Availability::Reading
         } else {
             self.await_sources(cx)
@@ -70,9 +70,7 @@ impl SharePartition {
     /// Whether the frontier is about to move past offsets that the source has deleted.
     fn passes_deleted_offsets(&self, cx: &ShareContext) -> bool {
         let next = self.buffers.source.lookup(self.state.progress.frontier);
-        matches!(next, Lookup::Deleted(_))
-            && self.reads_source(cx)
-            && !self.void_lookup.is_failing()
+        matches!(next, Lookup::Deleted(_)) && self.reads_source(cx) && !self.watch.is_failing
     }
 
     /// The availability of a partition that has no messages to lease, unless the sources of a cutover release some.
@@ -195,10 +193,10 @@ impl SharePartition {
                 .is_none_or(|end| self.state.progress.frontier < end)
     }
 
-    /// Opens lanes and admits cached messages until enough are ready. Returns whether the budget ran out first.
-    pub(super) fn fill_window(&mut self, cx: &mut ShareContext) -> bool {
+    /// Opens lanes and admits cached messages until enough are ready.
+    pub(super) fn fill_window(&mut self, cx: &mut ShareContext) {
         self.buffers.follow_isolation(cx);
-        let mut opening = Budget::new(cx);
+
         if !self.has_demand(cx) {
             self.opening.cancel(&mut self.state);
             self.is_starved = false;
@@ -211,28 +209,29 @@ impl SharePartition {
             // The next run of a key is read while a worker has the current one.
             let depth = 2 * run.max(1);
             let copies = &self.buffers.copies;
-            self.opening
-                .advance(depth, &mut self.state, copies, &mut opening, cx);
+            self.opening.advance(depth, &mut self.state, copies, cx);
         }
         if !self.reads_source(cx) {
-            return opening.is_spent();
+            return;
         }
         self.draining.prepare(&mut self.state, cx);
-        let mut budget = Budget::new(cx);
-        let mut has_progress = true;
-        while has_progress && !budget.is_spent() && self.needs_messages(cx) && self.reads_source(cx)
-        {
-            let source = &self.buffers.source;
-            has_progress =
-                admission::advance(&mut self.state, source, &mut self.draining, &mut budget, cx);
-        }
-        opening.is_spent() || budget.is_spent()
+        self.state.begin_work(cx);
+        while self.state.has_budget()
+            && self.needs_messages(cx)
+            && self.reads_source(cx)
+            && admission::advance(
+                &mut self.state,
+                &self.buffers.source,
+                &mut self.draining,
+                cx,
+            )
+        {}
     }
 
-    /// Moves waiting messages to their lanes, if that is due. Returns whether it did any work.
-    pub(super) fn sweep(&mut self, cx: &mut ShareContext) -> bool {
+    /// Moves waiting messages to their lanes, if that is due.
+    pub(super) fn sweep(&mut self, cx: &mut ShareContext) {
         if self.state.progress.is_rekeying {
-            return false;
+            return;
         }
         let ready = self.state.window.counts().ready;
         let may_find_keys = self.state.is_indexed_by_key()
@@ -247,9 +246,8 @@ impl SharePartition {
         } else {
             Demand::None
         };
-        let source = &self.buffers.source;
         self.spill
-            .advance(&mut self.state, source, &mut Budget::new(cx), cx)
+            .advance(&mut self.state, &self.buffers.source, cx);
     }
 
     pub(super) fn update_buffers(&mut self, cx: &mut ShareContext) {

@@ -26,10 +26,10 @@ use super::failures::{Tokens, retries};
 use super::source::buffers::Buffers;
 use super::source::cache::Lookup;
 use super::source::copies;
-use super::source::void_lookup::VoidLookup;
+
 use super::source::watch::SourceWatch;
+use super::state::State;
 use super::state::outage::Outage;
-use super::state::{Budget, State};
 use super::tables::entry::{CopyRef, Entry};
 use super::tables::journal::read_records;
 use super::waiting::opening::Opening;
@@ -63,7 +63,7 @@ pub struct SharePartition {
     revision: Revision,
     purge: Purge,
     watch: SourceWatch,
-    void_lookup: VoidLookup,
+
     /// Whether the last poll could copy failed messages into the retry log.
     may_copy: bool,
     /// The snapshot in progress.
@@ -125,7 +125,6 @@ impl SharePartition {
             revision: Revision::default(),
             purge: Purge::START,
             watch: SourceWatch::new(source, now),
-            void_lookup: VoidLookup::default(),
 
             may_copy: true,
             snapshot: None,
@@ -151,13 +150,13 @@ impl SharePartition {
     /// The reason, if the batch is invalid.
     pub fn replay(&mut self, batch: &Bytes) -> Result<Replayed, String> {
         let mut replayed = Replayed::default();
-        replayed.bytes = read_entries(batch, |offset, entry| {
+        let bytes = read_entries(batch, |offset, entry| {
             match &entry {
-                Entry::Outbox(entry) => _ = self.outbox.apply(entry),
+                Entry::Outbox(entry) => self.outbox.state = entry.state.clone(),
                 Entry::Redrive(entry) => self.redrives.apply(entry),
                 Entry::SnapshotStart(outbox, redrives) => {
-                    self.outbox.restore(outbox.clone());
-                    self.redrives.restore(redrives.clone());
+                    self.outbox.state = outbox.clone();
+                    self.redrives.state = redrives.clone();
                     replayed.begins_snapshot = true;
                 }
                 Entry::SnapshotEnd => replayed.ends_snapshot = true,
@@ -166,7 +165,7 @@ impl SharePartition {
             self.state.replay(offset, entry);
         })?;
 
-        Ok(replayed)
+        Ok(Replayed { bytes, ..replayed })
     }
 
     /// The offset from which a retry log that ends with `batch` must be replayed.
@@ -226,12 +225,12 @@ impl SharePartition {
         let state = &mut self.state;
         if token == Outbox::TOKEN {
             if let Some(entry) = self.outbox.on_response(result, cx) {
-                let last = state
+                let published = state
                     .dead_letters
-                    .iter_from(0)
-                    .take(entry.completed() as usize)
-                    .last();
-                if let Some((sequence, _)) = last {
+                    .pending
+                    .keys()
+                    .take(entry.completed as usize);
+                if let Some(&sequence) = published.last() {
                     state.write(Entry::Published(sequence));
                     state.progress.dead_letter_at_ms = Some(cx.now.wall.0);
                 }
@@ -250,10 +249,7 @@ impl SharePartition {
             self.isolation.on_response(token, &result, cx);
         } else if token == SourceWatch::TOKEN {
             self.watch
-                .on_response(&result, state, &mut self.buffers.source, cx);
-        } else if token == VoidLookup::TOKEN {
-            self.void_lookup
-                .on_response(result, &mut self.buffers.source, cx);
+                .on_response(result, state, &mut self.buffers.source, cx);
         } else {
             self.buffers.on_response(token, result, state, cx);
         }
@@ -262,29 +258,25 @@ impl SharePartition {
     /// Performs a bounded amount of due work, and emits appends for all earlier transitions. Called after
     /// the other methods, at [`Self::next_wake`], when congestion ends, and once a second.
     pub fn poll(&mut self, cx: &mut ShareContext) {
-        // Each activity has its own budget, so that none can starve another.
-        let mut budgets = [(); 6].map(|()| Budget::new(cx));
-        let [decoding, expiring, revising, parking, redriving, rewriting] = &mut budgets;
         let state = &mut self.state;
-        let has_overdue = state.maintain(cx);
-        self.buffers.decode(state, decoding, cx);
-        settlement::expire_leases(state, expiring, cx);
+        state.begin_poll(cx);
+        self.buffers.decode(state, cx);
+        settlement::expire_leases(state, cx);
         self.isolation.poll(state, cx);
-        self.revision
-            .advance(state, &mut self.buffers, revising, cx);
+        self.revision.advance(state, &mut self.buffers, cx);
         // Invariant 2 of `revision`.
         let has_final_keys = !state.progress.is_rekeying;
         if !cx.is_congested && has_final_keys {
             let undecided = self.isolation.undecided();
-            retries::park_failed(state, &mut self.buffers, undecided, parking, cx);
+            retries::park_failed(state, &mut self.buffers, undecided, cx);
             let opened_at = self.opening.opened_at;
             let is_draining =
                 opened_at.is_some_and(|at| cx.now.monotonic.ms_since(at) < DRAINING_MS);
             self.rewrite
-                .advance(is_draining, state, &mut self.buffers.copies, rewriting, cx);
+                .advance(is_draining, state, &mut self.buffers.copies, cx);
         }
         let Buffers { source, copies, .. } = &mut self.buffers;
-        self.purge.advance(state, expiring, cx);
+        self.purge.advance(state, cx);
         // The topic's setting has changed.
         if !cx.policy.waits_at_gap || !cx.policy.contract.is_ordered() {
             state.progress.gap = None;
@@ -296,22 +288,13 @@ impl SharePartition {
             oversized::restore_next(state, source, copies, cx);
         }
         self.may_copy = !cx.is_congested && !state.exceeds_quota(cx) && !state.awaits_quota;
-        self.watch.poll(state, source, parking, cx);
-        let has_expired = if self.void_lookup.is_needed(state, source, cx) {
-            self.void_lookup.ask(self.source, source, cx);
-            false
-        } else {
-            has_final_keys && retention::expire(state, source, expiring, cx)
-        };
-        admin::redrive(&mut self.redrives, &self.draining, state, redriving, cx);
-        let is_filling = self.fill_window(cx);
-        let has_swept = self.sweep(cx);
-        // The opening of the last chunk ends the deferral of a new order.
-        let has_more_work = has_swept
-            || is_filling
-            || has_expired
-            || has_overdue
-            || revision::is_due(&self.state, cx);
+        self.watch.poll(state, source, cx);
+        if has_final_keys && !self.watch.needs_voids(state, source, cx) {
+            retention::expire(state, source, cx);
+        }
+        admin::redrive(&mut self.redrives, &self.draining, state, cx);
+        self.fill_window(cx);
+        self.sweep(cx);
         if self.reads_source(cx) {
             self.draining
                 .poll(&mut self.state, &self.buffers.source, cx);
@@ -326,7 +309,8 @@ impl SharePartition {
         }
         self.update_buffers(cx);
         self.stall = self.stall(cx);
-        self.next_wake = if has_more_work || budgets.iter().any(Budget::is_spent) {
+        // The opening of the last chunk ends the deferral of a new order.
+        self.next_wake = if self.state.has_more_work || revision::is_due(&self.state, cx) {
             Some(cx.now.monotonic)
         } else {
             self.next_timer(cx)
@@ -355,9 +339,8 @@ impl SharePartition {
             return Progress::Blocked;
         }
         if part == Part::First {
-            let outbox = self.outbox.state().clone();
-            let redrives = self.redrives.state().clone();
-            let entry = Entry::SnapshotStart(outbox, redrives);
+            let entry =
+                Entry::SnapshotStart(self.outbox.state.clone(), self.redrives.state.clone());
             let follows_rewrite = self.rewrite.needs_snapshot;
             self.snapshot = Some(Snapshot::start(entry, follows_rewrite, &mut self.state, cx));
         }
@@ -424,11 +407,10 @@ impl SharePartition {
     pub fn status(&self) -> ShareStatus {
         ShareStatus {
             stall: self.stall,
-            waits_for: if self.stall == Some(Stall::Draining) {
-                self.draining.stalled_by(&self.state)
-            } else {
-                None
-            },
+            waits_for: self
+                .draining
+                .stalled_by(&self.state)
+                .filter(|_| self.stall == Some(Stall::Draining)),
             redrives: self.redrives.progress(),
             not_redriven: self.redrives.not_redriven(),
             ..admin::status(&self.state)
@@ -442,12 +424,8 @@ impl SharePartition {
 
     /// Whether a failed message at these offsets exists only in the source, which may have removed it.
     pub fn lacks_copy(&self, offsets: &Range<u64>) -> bool {
-        self.state
-            .window
-            .failed(false)
-            .range(offsets.clone())
-            .next()
-            .is_some()
+        let mut failed = self.state.window.failed(false).range(offsets.clone());
+        failed.next().is_some()
     }
 
     /// Whether a message at these offsets has recently failed after the source had removed it.
@@ -457,36 +435,22 @@ impl SharePartition {
 
     /// Passes the oldest dead letters to the outbox once their copies are loaded.
     fn submit_dead_letters(&mut self, cx: &mut ShareContext) {
-        let pending = &self.state.dead_letters;
+        let pending = &self.state.dead_letters.pending;
         let copies = &mut self.buffers.copies;
-        let Some(counts) = (pending.len() > 0)
-            .then(|| self.outbox.wanted(cx))
-            .flatten()
-        else {
-            return self.outbox_batch.clear();
+        let batch = &mut self.outbox_batch;
+        let wanted = (!pending.is_empty()).then(|| self.outbox.wanted(cx));
+        let Some(counts) = wanted.flatten() else {
+            return batch.clear();
         };
-        let queue = || {
-            pending
-                .iter_from(0)
-                .map(|(_, copy)| copy)
-                .take(*counts.end())
-        };
+        let queue = pending.values().map(|(_, copy)| *copy).take(*counts.end());
         // A batch that grew while it was loading might never be complete.
-        let count = match self.outbox_batch.len() {
-            0 => copies::within(queue(), OUTBOX_BATCH_BYTES).count(),
+        let count = match batch.len() {
+            0 => copies::within(queue.clone(), OUTBOX_BATCH_BYTES).count(),
             count => count,
         };
-        self.outbox_batch = queue().take(count.max(*counts.start())).collect();
-        if self
-            .outbox_batch
-            .iter()
-            .all(|copy| copies.get(*copy).is_some())
-        {
-            let messages = Vec::from_iter(
-                self.outbox_batch
-                    .drain(..)
-                    .filter_map(|copy| copies.take(copy)),
-            );
+        *batch = queue.take(count.max(*counts.start())).collect();
+        if batch.iter().all(|copy| copies.get(*copy).is_some()) {
+            let messages = Vec::from_iter(batch.drain(..).filter_map(|copy| copies.take(copy)));
             if let Some(entry) = self.outbox.submit(&messages, cx) {
                 self.state.write(Entry::Outbox(entry));
             }
@@ -494,45 +458,32 @@ impl SharePartition {
     }
 
     fn next_timer(&self, cx: &ShareContext) -> Option<Monotonic> {
-        let now = cx.now.monotonic;
-        let now_ms = cx.now.wall.0;
-        let expiry = self
-            .state
-            .window
-            .leases()
-            .next()
-            .map(|lease| lease.deadline);
-        let due = if self.has_demand(cx) {
-            let due_ms = self.state.parked.next_due_after(now_ms);
-            due_ms.map(|due_ms| now.plus_ms(due_ms - now_ms))
-        } else {
-            None
-        };
-        let draining = if self.reads_source(cx) {
-            self.draining.next_wake(&self.state)
-        } else {
-            None
-        };
-        let probe = self
-            .state
+        let state = &self.state;
+        let (now, now_ms) = (cx.now.monotonic, cx.now.wall.0);
+        let due = state
+            .parked
+            .next_due_after(now_ms)
+            .map(|due_ms| now.plus_ms(due_ms - now_ms));
+        let probe = state
             .outage
             .next_probe_at()
-            .filter(|due| now < *due && self.has_demand(cx));
-        self.buffers
-            .readers()
-            .map(|reader| reader.next_wake(now))
-            .chain([
-                expiry,
-                due,
-                probe,
-                self.watch.next_wake(&self.state),
-                self.outbox.next_wake(),
-                self.redrives.next_wake(),
-                self.isolation.next_wake(now),
-                draining,
-            ])
-            .flatten()
-            .min()
+            .filter(|probe_at| now < *probe_at);
+        let timers = [
+            state.window.leases().next().map(|lease| lease.deadline),
+            due.into_iter()
+                .chain(probe)
+                .min()
+                .filter(|_| self.has_demand(cx)),
+            self.draining
+                .next_wake(state)
+                .filter(|_| self.reads_source(cx)),
+            self.watch.next_wake(state),
+            self.outbox.next_wake(),
+            self.redrives.next_wake(),
+            self.isolation.next_wake(now),
+        ];
+        let reads = self.buffers.readers().map(|reader| reader.next_wake(now));
+        reads.chain(timers).flatten().min()
     }
 
     /// Panics if an invariant is violated.

@@ -9,7 +9,6 @@ use crate::share::changes::revision::OrderStage;
 use crate::share::changes::{admin, discards, draining};
 use crate::share::delivery::settlement;
 use crate::share::failures::retries;
-use crate::share::state::Budget;
 use crate::share::tables::Tables;
 use crate::share::waiting::spill::Spill;
 use crate::share::{ShareAction, ShareContext, ShareResponse, ShareStatus, SubscriptionKind};
@@ -27,7 +26,7 @@ impl SharePartition {
     ) -> Result<ShareResponse, Rejection> {
         let state = &mut self.state;
         // A request can arrive after a lease's deadline, but before the poll that expires the lease.
-        settlement::expire_leases(state, &mut Budget::new(cx), cx);
+        settlement::expire_leases(state, cx);
         let response = match action {
             ShareAction::Settle(settlements) => ShareResponse::Settle(settlement::settle_all(
                 &settlements,

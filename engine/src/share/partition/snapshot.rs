@@ -8,9 +8,8 @@
 //! transition. A replay can therefore begin at or anywhere before `SnapshotStart`.
 
 use crate::share::ShareContext;
-use crate::share::state::Budget;
 use crate::share::state::State;
-use crate::share::tables::entry::{Admitted, Entry, KeyHash, Origin, Row};
+use crate::share::tables::entry::{Admitted, Entry, KeyHash};
 use crate::state_log::Progress;
 
 /// The most pending rows that share an entry.
@@ -56,7 +55,7 @@ impl Snapshot {
         state.flush(cx);
         let start = state.journal.next_offset;
         state.write(entry);
-        for (second, count) in state.dead_letters.rates().clone() {
+        for (second, count) in state.dead_letters.per_second.clone() {
             state.write(Entry::DeadLetterRate(second, count));
         }
         Self {
@@ -81,9 +80,9 @@ impl Snapshot {
 
     /// Writes the next rows, or ends the snapshot.
     pub fn advance(&mut self, state: &mut State, cx: &mut ShareContext) -> Progress {
-        let mut budget = Budget::new(cx);
+        state.begin_work(cx);
         while let Some((&table, later)) = self.tables.split_first() {
-            if budget.is_spent() {
+            if !state.has_budget() {
                 return Progress::Written;
             }
             match self
@@ -93,7 +92,7 @@ impl Snapshot {
                 Some(next) => self.cursor = next,
                 None => (self.tables, self.cursor) = (later, 0),
             }
-            budget.spend_row(0);
+            state.spend_row(0);
             state.end_transition(cx);
         }
         state.write(Entry::SnapshotEnd);
@@ -110,40 +109,25 @@ impl Snapshot {
     fn write_row(&mut self, table: Table, state: &mut State) -> Option<u64> {
         match table {
             Table::Window => {
-                let (first, row) = state
-                    .window
-                    .rows_from(self.cursor)
-                    .next()
-                    .filter(|row| row.0 < self.window_end)?;
-                let mut admitted = Admitted {
-                    bytes: row.bytes,
-                    timestamp_ms: row.timestamp_ms,
-                    ..Admitted::default()
-                };
-                let rows = state.window.rows_from(first).take(SHARED_ROWS_MAX);
-                let is_alike = |(offset, other): &(u64, Row)| {
-                    Row {
-                        key: other.key,
-                        origin: Origin::Source,
-                        ..row
-                    } == *other
-                        && state.window.is_pending(*offset)
-                };
-                rows.take_while(is_alike)
-                    .for_each(|(offset, row)| admitted.push(offset, row.key));
+                let window = &state.window;
+                let (first, row) = window.rows_from(self.cursor).next()?;
+                let mut admitted = Admitted::default();
+                (admitted.bytes, admitted.timestamp_ms) = (row.bytes, row.timestamp_ms);
+                for (offset, other) in window.rows_from(first).take(SHARED_ROWS_MAX) {
+                    if other != admitted.row(other.key) || !window.is_pending(offset) {
+                        break;
+                    }
+                    admitted.push(offset, other.key);
+                }
                 let last = admitted.offsets.end().checked_sub(1);
                 state.write(match last {
                     Some(_) => admitted.into_entry(),
-                    None => Entry::Row(first, row, state.window.phase(first)),
+                    None => Entry::Row(first, row, window.phase(first)),
                 });
-                last.or(Some(first))
+                last.or(Some(first)).filter(|last| *last < self.window_end)
             }
             Table::Parked => {
-                let (offset, parked) = state
-                    .parked
-                    .rows_from(self.cursor)
-                    .next()
-                    .filter(|(offset, _)| Some(*offset) <= self.last_parked)?;
+                let (offset, parked) = state.parked.rows_from(self.cursor).next()?;
                 if let Some(failure) = state.parked.failure(offset) {
                     state.write(Entry::LastFailure(failure));
                 }
@@ -151,7 +135,7 @@ impl Snapshot {
                 if let Some(history) = state.parked.history(offset) {
                     state.write(Entry::History(offset, history));
                 }
-                Some(offset)
+                Some(offset).filter(|offset| Some(*offset) < self.last_parked)
             }
             Table::Lanes => {
                 let next = state.lanes.chunks_from((self.lane, self.cursor)).next();
@@ -173,7 +157,8 @@ impl Snapshot {
                 Some(sequence)
             }
             Table::DeadLetters => {
-                let (sequence, offset, copy) = state.dead_letters.next(self.cursor)?;
+                let (&sequence, &(offset, copy)) =
+                    state.dead_letters.pending.range(self.cursor..).next()?;
                 state.write(Entry::DeadLetterRow(sequence, offset, copy));
                 Some(sequence)
             }

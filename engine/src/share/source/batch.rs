@@ -10,7 +10,7 @@ use corelog_batch::{
 
 use crate::limits::BATCH_DECOMPRESSED_BYTES_MAX;
 use crate::share::message::{Message, has_delivery_headers};
-use crate::share::state::Budget;
+use crate::share::state::State;
 
 /// The cost of indexing a record, in bytes of the work budget.
 const RECORD_COST: usize = 32;
@@ -158,23 +158,23 @@ impl BatchDecoder {
     }
 
     /// Returns whether the batch is complete.
-    pub fn advance(&mut self, budget: &mut Budget) -> Result<bool, BatchError> {
+    pub fn advance(&mut self, state: &mut State) -> Result<bool, BatchError> {
         let batch = &mut self.batch;
         if let Some(decompressor) = &mut self.decompressor {
-            let DecompressStatus::Done(body) = decompressor.advance(budget.0)? else {
-                budget.spend(usize::MAX);
+            let DecompressStatus::Done(body) = decompressor.advance(state.budget)? else {
+                state.spend(usize::MAX);
                 return Ok(false);
             };
             batch.index.reserve_exact(
                 (batch.header.record_count as usize).min(body.len() / RECORD_BYTES_MIN),
             );
             batch.body = body;
-            budget.spend(batch.decoded_bytes());
+            state.spend(batch.decoded_bytes());
             self.decompressor = None;
         }
         let mut records = record_refs(&batch.header, &batch.body[self.position..]);
         while batch.index.len() < batch.header.record_count as usize {
-            if budget.is_spent() {
+            if !state.has_budget() {
                 return Ok(false);
             }
             let Some(record) = records.next().transpose()? else {
@@ -184,7 +184,7 @@ impl BatchDecoder {
                 offset_delta: record.offset_delta as u32,
                 position: self.position as u32,
             });
-            budget.spend(RECORD_COST * (1 + record.headers.len()));
+            state.spend(RECORD_COST * (1 + record.headers.len()));
             if record.headers.len() > 0 {
                 batch.has_delays |=
                     headers::last(record.headers.clone(), headers::DELIVER_AT).is_some();

@@ -7,7 +7,6 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use super::copies::{Copies, copy_memory_bytes, within};
-use crate::share::state::Budget;
 use crate::share::tables::entry::{Chunk, CopyRef, Reason};
 
 use super::cache::SourceCache;
@@ -160,10 +159,12 @@ impl Buffers {
         }
     }
 
-    pub fn decode(&mut self, state: &State, budget: &mut Budget, cx: &ShareContext) {
+    pub fn decode(&mut self, state: &mut State, cx: &ShareContext) {
+        state.begin_work(cx);
+
         let bytes_max = (capacity_bytes(state, cx) / 8).max(2 * READ_BYTES_MIN);
         for loader in &mut self.loaders {
-            loader.decode(&mut self.source, bytes_max, budget, cx);
+            loader.decode(&mut self.source, bytes_max, state, cx);
         }
     }
 

@@ -10,7 +10,7 @@ use corelog_batch::{HEADER_BYTES, batches};
 use super::batch::BatchDecoder;
 use super::cache::{Extent, SourceCache};
 use super::reads::Reader;
-use crate::share::state::Budget;
+use crate::share::state::State;
 use crate::share::{CallResult, ShareContext};
 
 #[derive(Debug)]
@@ -104,12 +104,12 @@ impl SourceLoader {
         &mut self,
         cache: &mut SourceCache,
         bytes_max: usize,
-        budget: &mut Budget,
+        state: &mut State,
         cx: &ShareContext,
     ) {
         let is_complete = |decoding: &mut Box<Decoding>| {
-            while !budget.is_spent() {
-                if decoding.step(bytes_max, budget).is_none() {
+            while state.has_budget() {
+                if decoding.step(bytes_max, state).is_none() {
                     return true;
                 }
             }
@@ -130,9 +130,9 @@ impl Decoding {
     }
 
     /// Returns `None` at the end of the extent, which an invalid batch also ends.
-    fn step(&mut self, bytes_max: usize, budget: &mut Budget) -> Option<()> {
+    fn step(&mut self, bytes_max: usize, state: &mut State) -> Option<()> {
         if let Some(decoder) = &mut self.decoder {
-            if decoder.advance(budget).ok()? {
+            if decoder.advance(state).ok()? {
                 let batch = self.decoder.take()?.finish();
                 let extent = &mut self.extent;
                 extent.offsets = extent.offsets.start.min(batch.start())..batch.end();
@@ -155,7 +155,7 @@ impl Decoding {
         let end = header.next_offset() as u64;
         let has_messages = self.visibility.is_visible(&header, &stored) && header.record_count > 0;
         if !has_messages || end <= self.extent.offsets.end {
-            budget.spend(HEADER_BYTES);
+            state.spend(HEADER_BYTES);
             self.extent.offsets.end = self.extent.offsets.end.max(end);
         } else {
             self.decoder = Some(BatchDecoder::new(header, stored).ok()?);

@@ -7,4 +7,3 @@ mod loader;
 pub mod copies;
 pub mod buffers;
 pub mod watch;
-pub mod void_lookup;

@@ -5,15 +5,17 @@
 //! in the same state as a leased message of a lane. A new leader has empty buffers, so it reads and copies all messages whose
 //! leases it has inherited.
 //!
-//! Invariant 1: a copy changes neither the lease nor the order of its key.
+//! Invariants:
+//! 1. A copy changes neither the lease nor the order of its key.
+//! 2. No deleted offset is given up before the source has said whether it had a message.
 
 use alloc::collections::VecDeque;
 
 use super::cache::{Lookup, SourceCache};
-use crate::ids::PartitionId;
+use crate::ids::{Offset, PartitionId};
 use crate::limits::COPY_BYTES_MAX;
+use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
-use crate::share::state::Budget;
 use crate::share::state::State;
 use crate::share::tables::entry::{Entry, Lease, Origin, Phase, Reason, Row};
 
@@ -36,6 +38,10 @@ pub struct SourceWatch {
     source: PartitionId,
     checked_at: Monotonic,
     is_querying: bool,
+    /// Whether the source was unavailable at the latest check.
+    pub is_failing: bool,
+    /// [`SourceCache::voids`] covers the offsets below the first of these, and the latest query those below the second.
+    voids_end: (u64, u64),
     /// The end of the records that the group may read, as of the latest check.
     end: u64,
     /// The offsets of the leased messages that remain to be copied.
@@ -54,6 +60,8 @@ impl SourceWatch {
             source,
             checked_at: now,
             is_querying: false,
+            is_failing: false,
+            voids_end: (0, 0),
             end: 0,
             endangered: VecDeque::new(),
             last_inherited: 0,
@@ -74,44 +82,61 @@ impl SourceWatch {
         offset < self.end
     }
 
-    /// Queries the log start offset if that is due, and copies the leased messages that need it.
-    pub fn poll(
-        &mut self,
-        state: &mut State,
-        source: &SourceCache,
-        budget: &mut Budget,
-        cx: &mut ShareContext,
-    ) {
+    /// Whether the source has deleted offsets that the group needs, and has yet to say which of them had no message.
+    pub fn needs_voids(&self, state: &State, source: &SourceCache, cx: &ShareContext) -> bool {
+        let oldest = state.window.unparked().next().map(|(offset, _)| offset);
+        oldest.unwrap_or(state.progress.frontier) < source.log_start && self.voids_end.0 < source.log_start
+// A broker of an earlier version cannot decode the request.
+&& cx.image.feature_level() >= FeatureLevel::V0_2
+    }
+
+    /// Queries the source if that is due, and copies the leased messages that need it.
+    pub fn poll(&mut self, state: &mut State, source: &SourceCache, cx: &mut ShareContext) {
+        let now = cx.now.monotonic;
         let idle_check = self.checked_at.plus_ms(IDLE_INTERVAL_MS);
-        if cx.subscription.kind == SubscriptionKind::Share
-            && !self.is_querying
-            && cx.now.monotonic >= self.next_wake(state).unwrap_or(idle_check)
+        let is_due = now >= self.next_wake(state).unwrap_or(idle_check);
+        let may_repeat =
+            !self.is_failing || now.ms_since(self.checked_at) >= cx.settings.read_backoff_ms;
+        let asks_voids = may_repeat && self.needs_voids(state, source, cx);
+        if !self.is_querying
+            && (asks_voids || (is_due && cx.subscription.kind == SubscriptionKind::Share))
         {
-            self.checked_at = cx.now.monotonic;
+            self.checked_at = now;
             self.is_querying = true;
-            let request = ShareCall::DescribePartition;
+            self.voids_end.1 = source.log_start;
+            let request = if asks_voids {
+                ShareCall::FindVoids(Offset(source.log_start))
+            } else {
+                ShareCall::DescribePartition
+            };
             cx.effects
                 .push(ShareEffect::Call(Self::TOKEN, self.source, request));
         }
-        self.copy_leased(state, source, budget, cx);
+        self.copy_leased(state, source, cx);
     }
 
     pub fn on_response(
         &mut self,
-        result: &CallResult,
+        result: CallResult,
         state: &State,
         source: &mut SourceCache,
         cx: &ShareContext,
     ) {
         self.is_querying = false;
-        if let Ok(CallResponse::Partition(described)) = result
-            && holds(Rule::IdleExpiryCounted)
-        {
-            source.log_start = source.log_start.max(described.log_start_offset.0);
-            self.end = match described.last_stable_offset {
-                Some(stable) if !cx.policy.isolation.is_uncommitted() => stable.0,
-                _ => described.high_watermark.0,
-            };
+        self.is_failing = result.is_err();
+        match result {
+            Ok(CallResponse::Partition(described)) if holds(Rule::IdleExpiryCounted) => {
+                source.log_start = source.log_start.max(described.log_start_offset.0);
+                let stable = described
+                    .last_stable_offset
+                    .filter(|_| !cx.policy.isolation.is_uncommitted());
+                self.end = stable.unwrap_or(described.high_watermark).0;
+            }
+            Ok(CallResponse::Voids(voids)) => {
+                self.voids_end.0 = self.voids_end.1;
+                source.voids = voids;
+            }
+            _ => {}
         }
         // Compaction removes records without moving the log start, so it may remove any leased message.
         let end = if cx.is_source_compacted() {
@@ -144,16 +169,11 @@ impl SourceWatch {
             .then(|| self.checked_at.plus_ms(LEASED_INTERVAL_MS))
     }
 
-    fn copy_leased(
-        &mut self,
-        state: &mut State,
-        source: &SourceCache,
-        budget: &mut Budget,
-        cx: &mut ShareContext,
-    ) {
+    fn copy_leased(&mut self, state: &mut State, source: &SourceCache, cx: &mut ShareContext) {
+        state.begin_work(cx);
         self.uncached = None;
         while let Some(&offset) = self.endangered.front()
-            && !budget.is_spent()
+            && state.has_budget()
         {
             if let Some((row, &lease)) = state
                 .window
@@ -177,7 +197,7 @@ impl SourceWatch {
                     .message(offset)
                     .filter(|message| message.bytes() <= COPY_BYTES_MAX)
                 {
-                    budget.spend(message.bytes());
+                    state.spend(message.bytes());
                     state.write(Entry::Parked(row.key, Reason::Waiting, 0, message));
                     let copied = Row {
                         bytes: 0,
@@ -189,7 +209,7 @@ impl SourceWatch {
                 }
             }
             self.endangered.pop_front();
-            budget.spend_row(0);
+            state.spend_row(0);
         }
     }
 }

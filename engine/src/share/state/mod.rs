@@ -29,29 +29,8 @@ const OVER_QUOTA_COPY_BYTES_MAX: u64 = 1 << 20;
 /// The estimated size of the entry that ends a batch.
 const PROGRESS_BYTES: usize = 64;
 
-/// The work that an activity may still do in this call, in bytes processed.
-pub struct Budget(pub usize);
-
-impl Budget {
-    /// The cost of an entry for one row.
-    const ROW_BYTES: usize = 256;
-
-    pub fn new(cx: &ShareContext) -> Self {
-        Self(cx.settings.work_bytes)
-    }
-
-    pub fn spend(&mut self, bytes: usize) {
-        self.0 = self.0.saturating_sub(bytes);
-    }
-
-    pub fn spend_row(&mut self, content_bytes: usize) {
-        self.spend(Self::ROW_BYTES + content_bytes);
-    }
-
-    pub fn is_spent(&self) -> bool {
-        self.0 == 0
-    }
-}
+/// The cost of an entry for one row, in bytes of the work budget.
+const ROW_COST: usize = 256;
 
 #[derive(Debug, Default)]
 pub struct State {
@@ -71,6 +50,10 @@ pub struct State {
     /// For each key whose run has expired, the offset of the run's last message.
     pub expired_runs: BTreeMap<KeyHash, u64>,
     pub outage: Outage,
+    /// The work that the current activity may still do, in bytes processed.
+    pub budget: usize,
+    /// Whether an activity has stopped early, or has left work for another, so that a poll must follow at once.
+    pub has_more_work: bool,
     /// Whether a message has expired since the last [`Self::flush`].
     has_new_loss: bool,
 }
@@ -174,13 +157,30 @@ impl State {
         }
     }
 
-    /// Starts a poll. Returns whether work remains.
-    pub fn maintain(&mut self, cx: &ShareContext) -> bool {
+    pub fn begin_poll(&mut self, cx: &ShareContext) {
         if cx.image.feature_level() >= FeatureLevel::V0_2 {
             self.journal.format = Format::Sets;
         }
         self.awaits_quota = false;
-        self.tables.maintain(cx.now.wall.0, cx.memory_bytes_max)
+        self.has_more_work = self.tables.maintain(cx.now.wall.0, cx.memory_bytes_max);
+    }
+
+    /// Starts an activity. Each has its own budget, so that none can starve another.
+    pub fn begin_work(&mut self, cx: &ShareContext) {
+        self.budget = cx.settings.work_bytes;
+    }
+
+    pub fn has_budget(&self) -> bool {
+        self.budget > 0
+    }
+
+    pub fn spend(&mut self, bytes: usize) {
+        self.budget = self.budget.saturating_sub(bytes);
+        self.has_more_work |= self.budget == 0;
+    }
+
+    pub fn spend_row(&mut self, content_bytes: usize) {
+        self.spend(ROW_COST + content_bytes);
     }
 
     pub fn restart_leases(&mut self, now: Monotonic) {

@@ -11,11 +11,12 @@ const ENTRY_BYTES: usize = 72;
 #[derive(Debug, Default)]
 pub struct DeadLetters {
     /// The source offset and the copy of each, by sequence.
-    pending: BTreeMap<u64, (u64, CopyRef)>,
+    pub pending: BTreeMap<u64, (u64, CopyRef)>,
     /// The source offset and the sequence of each.
     by_offset: BTreeSet<(u64, u64)>,
     copy_bytes: u64,
-    per_second: BTreeMap<u64, u32>,
+    /// The number of dead letters in each recent second.
+    pub per_second: BTreeMap<u64, u32>,
 }
 
 impl DeadLetters {
@@ -33,19 +34,6 @@ impl DeadLetters {
 
     pub fn get(&self, sequence: u64) -> Option<CopyRef> {
         self.pending.get(&sequence).map(|(_, copy)| *copy)
-    }
-
-    /// The sequence number, the source offset and the copy of the first dead letter at or after `sequence`.
-    pub fn next(&self, sequence: u64) -> Option<(u64, u64, CopyRef)> {
-        let (sequence, (offset, copy)) = self.pending.range(sequence..).next()?;
-        Some((*sequence, *offset, *copy))
-    }
-
-    /// The pending dead letters at or after `sequence`.
-    pub fn iter_from(&self, sequence: u64) -> impl Iterator<Item = (u64, CopyRef)> {
-        self.pending
-            .range(sequence..)
-            .map(|(sequence, (_, copy))| (*sequence, *copy))
     }
 
     /// The copies of the messages at these source offsets. Those of one message are oldest first.
@@ -71,11 +59,6 @@ impl DeadLetters {
             self.by_offset.remove(&(offset, removed));
             self.copy_bytes -= copy.bytes as u64;
         }
-    }
-
-    /// The number of dead letters in each recent second.
-    pub fn rates(&self) -> &BTreeMap<u64, u32> {
-        &self.per_second
     }
 
     pub fn set_rate(&mut self, second: u64, count: u32) {

@@ -302,15 +302,18 @@ impl Admitted {
         Entry::Admitted(self)
     }
 
-    pub fn rows(&self) -> impl Iterator<Item = (u64, Row)> {
-        let keys = self.keys.iter().chain(self.keys.last().into_iter().cycle());
-        let row = |&key| Row {
+    pub fn row(&self, key: KeyHash) -> Row {
+        Row {
             key,
             bytes: self.bytes,
             timestamp_ms: self.timestamp_ms,
             origin: Origin::Source,
-        };
-        self.offsets.iter().zip(keys.map(row))
+        }
+    }
+
+    pub fn rows(&self) -> impl Iterator<Item = (u64, Row)> {
+        let keys = self.keys.iter().chain(self.keys.last().into_iter().cycle());
+        self.offsets.iter().zip(keys.map(|key| self.row(*key)))
     }
 }
 
@@ -505,10 +508,8 @@ pub struct SettledSet {
     #[n(0)]
     pub lease: LeaseId,
     #[n(1)]
-    pub session: Option<SessionId>,
-    #[n(2)]
     pub kind: SettlementKind,
-    #[n(3)]
+    #[n(2)]
     pub offsets: Offsets,
 }
 
@@ -574,18 +575,11 @@ impl Entry {
     fn is_valid(&self) -> bool {
         let in_range = |numbers: &[u64]| numbers.iter().all(|number| *number <= NUMBER_MAX);
         match self {
-            Self::Progress(Progress {
-                frontier,
-                last_lease,
-                last_settlement,
-                totals,
-                purged_below,
-                ..
-            }) => in_range(&[
-                *frontier,
-                *purged_below,
-                *last_lease,
-                *last_settlement,
+            Self::Progress(progress @ Progress { totals, .. }) => in_range(&[
+                progress.frontier,
+                progress.purged_below,
+                progress.last_lease,
+                progress.last_settlement,
                 totals.delivered,
                 totals.redelivered,
                 totals.acked,

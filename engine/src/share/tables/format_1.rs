@@ -28,7 +28,7 @@ pub enum RangeEntry {
 /// The count of an ordered or parked message is 1.
 type Rows = (u32, KeyHash, u32, u64, bool, Phase, bool);
 
-/// The lease and its session, the first offset, the count and the outcome.
+/// The lease, an unused session, the first offset, the count and the outcome.
 type SettledRange = (LeaseId, Option<SessionId>, u64, u32, SettlementKind);
 
 impl RangeEntry {
@@ -63,13 +63,7 @@ impl RangeEntry {
                 }
                 for (range, sequence) in settled.offsets.ranges().iter().zip(*sequence..) {
                     let count = (range.end - range.start) as u32;
-                    let range = (
-                        settled.lease,
-                        settled.session,
-                        range.start,
-                        count,
-                        settled.kind,
-                    );
+                    let range = (settled.lease, None, range.start, count, settled.kind);
                     entries.push(Self::Settled(sequence, range));
                 }
             }
@@ -104,10 +98,9 @@ impl RangeEntry {
                     .collect()
             }
             Self::Removed(..) => [Entry::Removed(offsets.collect())].into(),
-            Self::Settled(sequence, (lease, session, _, _, kind)) => {
+            Self::Settled(sequence, (lease, .., kind)) => {
                 let settled = SettledSet {
                     lease,
-                    session,
                     kind,
                     offsets: offsets.collect(),
                 };

@@ -3,7 +3,7 @@
 use alloc::collections::{BTreeMap, BTreeSet};
 
 use super::entry::{SettledSet, SettlementKind};
-use crate::share::Holder;
+use crate::share::{Holder, LeaseId};
 
 /// The estimated memory of a settlement and its index entry, and of each range of its offsets.
 const SETTLEMENT_BYTES: usize = 200;
@@ -15,25 +15,22 @@ const SETTLEMENTS_MIN: usize = 16;
 /// A lookup examines at most this many settlements of a holder.
 const EXAMINED_MAX: usize = 256;
 
-/// Whether the holder is a session, its id, the first offset and the sequence number.
-type IndexKey = (bool, u64, u64, u64);
-
 #[derive(Debug, Default)]
 pub struct RecentSettlements {
     pub by_sequence: BTreeMap<u64, SettledSet>,
-    by_holder: BTreeSet<IndexKey>,
+    /// The lease, the first offset and the sequence number of each.
+    by_holder: BTreeSet<(LeaseId, u64, u64)>,
     pub memory_bytes: usize,
 }
 
 impl RecentSettlements {
-    /// How `holder` has last settled the message at `offset`.
-    pub fn find(&self, holder: Holder, offset: u64) -> Option<SettlementKind> {
-        let keys = index_key(holder, 0, 0)..=index_key(holder, offset, u64::MAX);
+    /// How the holder has settled the message at `offset`.
+    pub fn find(&self, Holder::Receipt(lease): Holder, offset: u64) -> Option<SettlementKind> {
+        let keys = (lease, 0, 0)..=(lease, offset, u64::MAX);
         let candidates = self.by_holder.range(keys).rev().take(EXAMINED_MAX);
         let sequences = candidates.map(|(.., sequence)| sequence);
-        let found =
-            sequences.filter(|sequence| self.by_sequence[sequence].offsets.contains(offset));
-        Some(self.by_sequence[found.max()?].kind)
+        let mut settled = sequences.map(|sequence| &self.by_sequence[sequence]);
+        Some(settled.find(|set| set.offsets.contains(offset))?.kind)
     }
 
     /// Adds a settlement, and keeps the table at about the size of `settlements_max` that have one range each.
@@ -72,16 +69,7 @@ fn memory_bytes(settled: &SettledSet) -> usize {
     SETTLEMENT_BYTES + settled.offsets.ranges().len() * RANGE_BYTES
 }
 
-fn key_of(sequence: u64, settled: &SettledSet) -> IndexKey {
-    let holder = settled
-        .session
-        .map_or(Holder::Receipt(settled.lease), Holder::Session);
-    index_key(holder, settled.offsets.iter().next().unwrap_or(0), sequence)
-}
-
-fn index_key(holder: Holder, offset: u64, sequence: u64) -> IndexKey {
-    match holder {
-        Holder::Receipt(lease) => (false, lease.0, offset, sequence),
-        Holder::Session(session) => (true, session.0, offset, sequence),
-    }
+fn key_of(sequence: u64, settled: &SettledSet) -> (LeaseId, u64, u64) {
+    let first = settled.offsets.iter().next().unwrap_or(0);
+    (settled.lease, first, sequence)
 }

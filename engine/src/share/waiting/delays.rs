@@ -12,7 +12,6 @@ use crate::limits::{COPY_BYTES_MAX, DELAY_MS_MAX};
 use crate::mutations::{Rule, holds};
 use crate::share::message::Message;
 use crate::share::source::batch::SourceBatch;
-use crate::share::state::Budget;
 use crate::share::state::State;
 use crate::share::tables::entry::listed_key;
 use crate::share::{PausedKey, ShareContext};
@@ -35,19 +34,13 @@ impl Delayed {
     }
 
     /// Copies the message into the retry log. Returns `false` if there is no space for it.
-    pub fn store(
-        self,
-        key: KeyHash,
-        state: &mut State,
-        budget: &mut Budget,
-        cx: &ShareContext,
-    ) -> bool {
+    pub fn store(self, key: KeyHash, state: &mut State, cx: &ShareContext) -> bool {
         let Self { message, due_ms } = self;
         let bytes = message.bytes();
         if bytes > COPY_BYTES_MAX || cx.is_congested || !state.admits_copy(bytes, cx) {
             return false;
         }
-        budget.spend_row(bytes);
+        state.spend_row(bytes);
         let waits_for_key =
             state.is_stopped(key, message.offset.0) || state.lanes.get(key).is_some();
         let needs_row = message.value.is_none() || has_large_payload(&message);

@@ -11,7 +11,6 @@ use super::delays;
 use crate::share::ShareContext;
 use crate::share::source::buffers::capacity_bytes;
 use crate::share::source::copies::{Copies, chunk_memory_bytes};
-use crate::share::state::Budget;
 use crate::share::state::State;
 use crate::share::tables::entry::{Chunk, CopyRef, Entry, KeyHash, ParkedMessage, Reason};
 use crate::time::Monotonic;
@@ -46,30 +45,30 @@ impl Opening {
         depth: usize,
         state: &mut State,
         copies: &Copies,
-        budget: &mut Budget,
         cx: &mut ShareContext,
     ) {
+        state.begin_work(cx);
         self.loading.retain(|&(key, first), chunk| {
             // The chunk was rewritten or removed during the read, or an earlier message has failed or is delayed.
             if state.lanes.chunk(key, first) != Some(*chunk) || state.is_stopped(key, first) {
                 state.request_chunk(key);
                 return false;
             }
-            if budget.is_spent() || !copies.has_chunk(chunk) {
+            if !state.has_budget() || !copies.has_chunk(chunk) {
                 return true;
             }
-            open(key, first, *chunk, state, copies, budget, cx);
+            open(key, first, *chunk, state, copies, cx);
             self.opened_at = Some(cx.now.monotonic);
             false
         });
         let bytes_max = capacity_bytes(state, cx) / 8 * 3;
         let mut bytes =
             copies.cached_bytes() + self.loading().map(chunk_memory_bytes).sum::<usize>();
-        while !budget.is_spent()
+        while state.has_budget()
             && self.has_room(bytes, bytes_max, state)
             && let Some(key) = state.next_chunk_request()
         {
-            budget.spend_row(0);
+            state.spend_row(0);
             let end = state.lanes.get(key).map_or(0, |lane| lane.first);
             let mut ahead = state
                 .parked
@@ -107,7 +106,6 @@ fn open(
     chunk: Chunk,
     state: &mut State,
     copies: &Copies,
-    budget: &mut Budget,
     cx: &mut ShareContext,
 ) {
     // A parked message takes more memory than its part of a chunk.
@@ -119,7 +117,7 @@ fn open(
     let mut delayed = None;
     for (log_offset, message) in messages.by_ref() {
         let copy = CopyRef::new(log_offset, message);
-        budget.spend_row(0);
+        state.spend_row(0);
         rest.count -= 1;
         rest.bytes = rest.bytes.saturating_sub(copy.bytes as u32);
         if state.take_canceled(message.offset.0) {

@@ -14,7 +14,6 @@ use crate::limits::COPY_BYTES_MAX;
 use crate::share::ShareContext;
 use crate::share::source::buffers::capacity_bytes;
 use crate::share::source::copies::Copies;
-use crate::share::state::Budget;
 use crate::share::state::State;
 use crate::share::tables::entry::{Chunk, CopyRef, Entry, KeyHash, Reason};
 
@@ -91,7 +90,6 @@ impl Rewrite {
         is_draining: bool,
         state: &mut State,
         copies: &mut Copies,
-        budget: &mut Budget,
         cx: &mut ShareContext,
     ) {
         if self.pass.is_none() {
@@ -100,13 +98,14 @@ impl Rewrite {
         let Some(pass) = &mut self.pass else {
             return;
         };
-        while !budget.is_spent() {
+        state.begin_work(cx);
+        while state.has_budget() {
             match pass.planned.front() {
                 Some(item) if !item.is_current(state) => {}
-                Some(item) if item.is_loaded(copies) => item.write(state, copies, budget, cx),
+                Some(item) if item.is_loaded(copies) => item.write(state, copies, cx),
                 Some(_) => return,
                 None if pass.cursor.is_some() => {
-                    pass.plan(state, budget, cx);
+                    pass.plan(state, cx);
                     continue;
                 }
                 None => {
@@ -154,15 +153,15 @@ impl Rewrite {
 
 impl Pass {
     /// Plans the items of one round of reads.
-    fn plan(&mut self, state: &State, budget: &mut Budget, cx: &ShareContext) {
+    fn plan(&mut self, state: &mut State, cx: &ShareContext) {
         let bytes_max = capacity_bytes(state, cx) / 32;
         let mut bytes = 0;
         while let Some(cursor) = self.cursor
-            && !budget.is_spent()
+            && state.has_budget()
             && bytes <= bytes_max
             && self.planned.len() < PLANNED_MAX
         {
-            budget.spend_row(0);
+            state.spend_row(0);
             if let Some(item) = self.visit(cursor, state, cx) {
                 bytes += item.bytes();
                 self.planned.push_back(item);
@@ -199,7 +198,8 @@ impl Pass {
             }
             Cursor::DeadLetters(sequence) => {
                 self.cursor = None;
-                let (sequence, copy) = state.dead_letters.iter_from(sequence).next()?;
+                let (&sequence, &(_, copy)) =
+                    state.dead_letters.pending.range(sequence..).next()?;
                 self.cursor = Some(Cursor::DeadLetters(sequence + 1));
                 (copy.log_offset < self.below).then_some(Item::DeadLetter(sequence, copy))
             }
@@ -256,14 +256,8 @@ impl Item {
         }
     }
 
-    fn write(
-        &self,
-        state: &mut State,
-        copies: &mut Copies,
-        budget: &mut Budget,
-        cx: &mut ShareContext,
-    ) {
-        budget.spend_row(self.bytes());
+    fn write(&self, state: &mut State, copies: &mut Copies, cx: &mut ShareContext) {
+        state.spend_row(self.bytes());
         match self {
             Self::Chunks(key, parts) => {
                 let old = parts.iter().flat_map(|(_, chunk)| chunk.copies());

@@ -19,8 +19,6 @@ use alloc::vec::Vec;
 
 use corelog_batch::headers;
 
-use crate::share::state::Budget;
-
 use crate::limits::COPY_BYTES_MAX;
 use crate::mutations::{Rule, holds};
 use crate::share::source::buffers::capacity_bytes;
@@ -123,19 +121,13 @@ impl Spill {
         since.map_or(0, |since| cx.now.monotonic.ms_since(since))
     }
 
-    /// Starts or continues a sweep, and returns whether it did any work.
-    pub fn advance(
-        &mut self,
-        state: &mut State,
-        source: &SourceCache,
-        budget: &mut Budget,
-        cx: &mut ShareContext,
-    ) -> bool {
+    /// Starts or continues a sweep.
+    pub fn advance(&mut self, state: &mut State, source: &SourceCache, cx: &mut ShareContext) {
         let Some(oldest) = state.window.next_queued(0) else {
             self.sweep = None;
             self.obstacle = None;
             state.swept_stops = state.stops;
-            return false;
+            return;
         };
         let is_full = state.window_capacity(cx) == 0
             || fills_buffers(state.progress.frontier, state, source, cx);
@@ -157,29 +149,29 @@ impl Spill {
                 .take_if(|obstacle| now.ms_since(obstacle.until) >= INTERVAL_MS);
         }
         if cx.is_congested || !state.admits_chunks(cx) || state.progress.is_purging {
-            return false;
+            return;
         }
         if self.sweep.is_none() {
             self.start_if_due(oldest, is_full, state, source, cx);
         }
         let pending = state.window.counts().queued;
-        let mut has_progress = false;
+        state.begin_work(cx);
+
         while let Some(sweep) = &mut self.sweep
-            && !budget.is_spent()
+            && state.has_budget()
             && state.admits_chunks(cx)
         {
             let next = state.window.next_queued(sweep.cursor);
             match next.filter(|offset| *offset < sweep.end) {
-                Some(offset) if sweep.visit(offset, state, source, budget, cx) => {}
+                Some(offset) if sweep.visit(offset, state, source, cx) => {}
                 Some(_) => break,
                 None => self.sweep = None,
             }
-            has_progress = true;
+            state.has_more_work = true;
         }
         if state.window.counts().queued < pending {
             self.futile_at = None;
         }
-        has_progress
     }
 
     fn start_if_due(
@@ -243,10 +235,9 @@ impl Sweep {
         offset: u64,
         state: &mut State,
         source: &SourceCache,
-        budget: &mut Budget,
         cx: &mut ShareContext,
     ) -> bool {
-        budget.spend_row(0);
+        state.spend_row(0);
         self.cursor = offset;
         let key = state.window.get(offset).unwrap_or_default().key;
         if self.must_move(offset, key, state, source, cx) && holds(Rule::WaitingMessagesCopied) {
@@ -255,7 +246,7 @@ impl Sweep {
             }
             // A message that the source has removed is left to `retention`.
             if let Some(message) = source.message(offset) {
-                move_queue(message, key, state, source, budget, cx);
+                move_queue(message, key, state, source, cx);
             }
         }
         self.cursor = offset + 1;
@@ -311,7 +302,6 @@ fn move_queue(
     key: KeyHash,
     state: &mut State,
     source: &SourceCache,
-    budget: &mut Budget,
     cx: &mut ShareContext,
 ) {
     let offset = first.offset.0;
@@ -340,7 +330,7 @@ fn move_queue(
         state.write_chunk(key, messages);
         state.write(Entry::Removed(offsets));
     }
-    budget.spend(bytes);
+    state.spend(bytes);
     state.end_transition(cx);
 }
 

@@ -50,7 +50,10 @@ fn result_for_an_unknown_lease_waits_for_a_commit() {
     world.publish("a");
     let [delivery] = world.expect([0]);
     let status = world.status();
-    for holder in [Holder::Receipt(LeaseId(2)), Holder::Session(SessionId(1))] {
+    for holder in [
+        Holder::Receipt(LeaseId(2)),
+        Holder::Receipt(LeaseId(u64::MAX)),
+    ] {
         let end = world.log.end;
         let unknown = Delivery {
             holder,

@@ -31,7 +31,7 @@ fn describe(partition: &SharePartition) -> String {
             (
                 progress,
                 admin::status(&partition.state),
-                partition.outbox.state()
+                &partition.outbox.state
             ),
             Vec::from_iter(rows),
             BTreeSet::from_iter(window.ready().map(|row| row.0)),
@@ -40,10 +40,7 @@ fn describe(partition: &SharePartition) -> String {
             Vec::from_iter(parked.failures_from(0)),
             Vec::from_iter(lanes.chunks_from(Default::default())),
             &recent.by_sequence,
-            (
-                Vec::from_iter(dead_letters.iter_from(0)),
-                dead_letters.rates()
-            ),
+            (&dead_letters.pending, &dead_letters.per_second),
         )
     )
 }

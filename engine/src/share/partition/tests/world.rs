@@ -556,9 +556,7 @@ impl World {
             .batches
             .iter()
             .flat_map(|batch| messages(batch).unwrap());
-        let holder = request
-            .session
-            .map_or(Holder::Receipt(leased.lease), Holder::Session);
+        let holder = Holder::Receipt(leased.lease);
         let mut deliveries = Vec::new();
         for range in &leased.ranges {
             for offset in (range.first.0..).take(range.count as usize) {

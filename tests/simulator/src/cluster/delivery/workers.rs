@@ -28,6 +28,7 @@ pub(super) struct Held {
     log: PartitionId,
     offset: u64,
     holder: Holder,
+    session: Option<SessionId>,
     /// The index in `History::deliveries`.
     index: usize,
 }
@@ -133,11 +134,7 @@ impl World {
             0 => self.crash_worker(client, held.log),
             1 => self.worker(client).stalled_until_us = self.now_us + self.rng.below(2_000_000),
             2 => {
-                let forged = [
-                    Holder::Session(SessionId(u64::MAX)),
-                    Holder::Receipt(LeaseId(u64::MAX)),
-                ];
-                let holder = self.rng.pick(&forged);
+                let holder = Holder::Receipt(LeaseId(u64::MAX));
                 self.send_settlements(
                     client,
                     held.log,
@@ -367,7 +364,7 @@ impl World {
         let mut run = self.shares.runs.remove(&(acked.log, acked.index))?;
         let mut delivery = run.pop_front()?;
         let worker = self.worker(client);
-        if worker.uses_sessions && worker.session.map(Holder::Session) != Some(acked.holder) {
+        if worker.session != acked.session {
             return None;
         }
         delivery.span.end_us = self.now_us;
@@ -392,15 +389,8 @@ impl World {
     /// Derives the reply for one delivery from the reply for a range of `count` offsets.
     fn attribute(&self, reply: Reply, held: Held, count: usize) -> Reply {
         let deliveries = &self.shares.logs[&held.log].history.deliveries;
-        // A duplicate from a session can refer to its earlier delivery of the message.
-        let is_ambiguous = matches!(held.holder, Holder::Session(_))
-            && deliveries[..held.index]
-                .iter()
-                .any(|delivery| delivery.message.offset == held.offset);
         match reply {
-            Reply::Duplicate if is_ambiguous => Reply::Rejected,
             // An applied range can contain duplicates.
-            Reply::Applied if count > 1 && is_ambiguous => Reply::Unknown,
             Reply::Applied if count > 1 && deliveries[held.index].settlements.len() > 1 => {
                 Reply::Duplicate
             }
@@ -470,9 +460,7 @@ impl World {
             .iter()
             .map(|record| (record.offset, record))
             .collect();
-        let holder = request
-            .session
-            .map_or(Holder::Receipt(leased.lease), Holder::Session);
+        let holder = Holder::Receipt(leased.lease);
         for range in &leased.ranges {
             let first = range.first.get();
             for (offset, record) in records.range(first..first + u64::from(range.count)) {
@@ -547,6 +535,7 @@ impl World {
                     log,
                     offset,
                     holder,
+                    session: request.session,
                     index,
                 });
                 history.deliveries.push(delivery);
