@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use corelog_engine::controller::StartupConfig;
 use corelog_engine::ids::BrokerId;
 use corelog_net::http::payloads::UrlSigner;
-use corelog_net::kafka::share_pace::SavedPaces;
 use corelog_store::Store;
 
 use crate::resources::Resources;
@@ -55,8 +54,6 @@ pub struct ResolvedSettings {
     pub controller_id: Arc<KnownController>,
     /// Faults that the control plane has detected.
     pub control_faults: Arc<corelog_control::FaultCounters>,
-    /// The speed of the share consumers that are between two sessions.
-    pub share_paces: Arc<SavedPaces>,
     /// The object store, or `None` in a cluster without `object_store_url`.
     pub store: Option<Store>,
     /// Set if the broker has a schema registry.

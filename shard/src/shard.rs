@@ -31,6 +31,7 @@ use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{Fetch, Request, RequestId, RequestResult};
 use corelog_engine::share::ShareAction;
 use corelog_engine::time::{Monotonic, Now};
+use corelog_net::kafka::share_pace::SavedPaces;
 use corelog_net::peer::drives::DriveCommand;
 use corelog_runtime::channel::{LocalReply, Reply, SendError, Sender, reply};
 use corelog_runtime::{clock, sleep, spawn_local, tenants};
@@ -149,6 +150,8 @@ pub struct Shard {
     pub failovers: RefCell<FailoverTracker>,
     /// See [`ToCore::LastNeeded`].
     pub last_needed_at: Cell<Monotonic>,
+    /// The speed of the share consumers that are between two sessions.
+    pub share_paces: SavedPaces,
     /// For each open share session, the source partitions of its unacknowledged records and the end of their leases.
     pub share_holds: RefCell<HashMap<u64, Vec<(PartitionId, Monotonic)>>>,
     /// The counters of the Kafka and HTTP APIs.
@@ -211,6 +214,7 @@ impl Shard {
             failovers: RefCell::default(),
             last_needed_at: Cell::default(),
             share_holds: RefCell::default(),
+            share_paces: SavedPaces::default(),
             counters: Rc::clone(&context.counters),
             context,
         });

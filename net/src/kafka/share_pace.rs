@@ -1,8 +1,8 @@
 //! Adapts the fetches of a share session to its consumer: how many records it gets, and how long it waits.
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::mem::replace;
-use std::sync::{Mutex, PoisonError};
 
 use corelog_engine::share::SessionId;
 use corelog_engine::time::Monotonic;
@@ -62,16 +62,15 @@ impl Pace {
     }
 }
 
-/// The paces of members between their sessions. All cores share it, because a client may close an idle connection while it
-/// works through a fetch, and its next one can reach any core.
+/// The paces of the members of one core between their sessions. An expiry ends a session.
 #[derive(Debug, Default)]
-pub struct SavedPaces(Mutex<BTreeMap<SessionId, Pace>>);
+pub struct SavedPaces(RefCell<BTreeMap<SessionId, Pace>>);
 
 impl SavedPaces {
     /// Keeps the pace of a session that has ended, if it can limit the next one. A full table forgets an arbitrary member.
     pub fn save(&self, member: SessionId, pace: Pace) {
         if pace.limit.is_some() || pace.abandoned.is_some() {
-            let mut paces = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut paces = self.0.borrow_mut();
             if paces.len() == SAVED_MAX {
                 paces.pop_first();
             }
@@ -81,7 +80,7 @@ impl SavedPaces {
 
     /// Removes the pace of a member that opens a session.
     pub fn take(&self, member: SessionId) -> Pace {
-        let mut paces = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut paces = self.0.borrow_mut();
         paces.remove(&member).unwrap_or_default()
     }
 }

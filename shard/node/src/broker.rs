@@ -966,6 +966,5 @@ fn resolve_settings(
         schema_relay: None,
         controller_id: Arc::default(),
         control_faults: Arc::default(),
-        share_paces: Arc::default(),
     }
 }

@@ -237,7 +237,6 @@ impl Sweep {
         source: &SourceCache,
         cx: &mut ShareContext,
     ) -> bool {
-        state.spend_row(0);
         self.cursor = offset;
         let key = state.window.get(offset).unwrap_or_default().key;
         if self.must_move(offset, key, state, source, cx) && holds(Rule::WaitingMessagesCopied) {
@@ -249,6 +248,7 @@ impl Sweep {
                 move_queue(message, key, state, source, cx);
             }
         }
+        state.spend_row(0);
         self.cursor = offset + 1;
         true
     }

@@ -252,10 +252,11 @@ impl Tracer<'_> {
                     let coverage = dead_letters.coverage_of(partition, &inspection);
                     let has_dead_letter_of_blocker = paused_blocker(&inspection)
                         .is_some_and(|position| dead_letters.latest.contains_key(&position));
+                    let history = inspection.history.clone();
                     let evidence = Evidence {
                         reader,
                         inspection,
-                        history: copy.map(|copy| copy.history),
+                        history: history.or(copy.map(|copy| copy.history)),
                         dead_letters: dead_letters.of(subject).cloned().collect(),
                         has_dead_letter_of_blocker,
                         coverage,

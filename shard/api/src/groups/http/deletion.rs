@@ -258,7 +258,7 @@ fn describe_loss(topic: &str, extent: &Extent, preview: &DeletionPreview) -> Opt
     Some(text)
 }
 
-/// The clauses that say what a purge of `prefixes` does to the leases, retries and paused keys of a share group.
+/// The clauses that say what a purge of `prefixes` does to the leases and retries of a share group.
 async fn describe_purged_work(service: &Service, group: &str, prefixes: &Prefixes) -> String {
     let logs = service
         .lag()
@@ -287,13 +287,6 @@ async fn describe_purged_work(service: &Service, group: &str, prefixes: &Prefixe
     if leased > 0 {
         let messages = counted(leased, "leased message");
         text += &format!("; group {group:.80} does not retry up to {messages} after a failure");
-    }
-    let paused = count(|status| status.paused_keys.saturating_sub(status.gaps));
-    if paused > 0 {
-        let keys = counted(paused, "paused key");
-        text += &format!(
-            "; group {group:.80} resumes up to {keys}, whose dead letters remain but can then be redriven only to a shadow group"
-        );
     }
     text
 }

@@ -46,7 +46,7 @@ pub(crate) struct OpenSession {
     taken_over: Option<BTreeSet<PartitionKey>>,
     /// The key in `Shard::share_holds`. Unlike `id`, it is never repeated.
     serial: u64,
-    /// The key in `ResolvedSettings::share_paces`.
+    /// The key in `Shard::share_paces`.
     pace_key: SessionId,
     group: String,
     member: String,
@@ -126,7 +126,7 @@ impl OpenSession {
     /// Ends the leases. Those that cannot be reached expire instead.
     fn end(&mut self, is_closed: bool) -> Option<impl Future<Output = ()> + use<>> {
         let state = take(&mut self.state);
-        let paces = &self.call.shard.settings().share_paces;
+        let paces = &self.call.shard.share_paces;
         paces.save(self.pace_key, state.pace());
         // Only these end, because a half-open connection can outlast the start of a successor with the same session id.
         let leases = state.lease_ids();
@@ -209,7 +209,7 @@ impl ShareSessions {
                 SessionId(serial)
             };
             let pace_key = SessionId::of_member(user, &format!("{group}/{member}"));
-            let pace = call.shard.settings().share_paces.take(pace_key);
+            let pace = call.shard.share_paces.take(pace_key);
             let mut session = OpenSession {
                 id,
                 state: ShareSession::open(pace, call.shard.now().monotonic),
