@@ -7,11 +7,13 @@
 //! Invariant 1: each row that exists at `SnapshotEnd` was written after `SnapshotStart`, either by the snapshot or by a
 //! transition. A replay can therefore begin at or anywhere before `SnapshotStart`.
 
-use super::Budget;
-use super::entry::{Entry, KeyHash};
-use super::state::State;
 use crate::share::ShareContext;
+use crate::share::state::State;
+use crate::share::tables::entry::{Admitted, Entry, KeyHash};
 use crate::state_log::Progress;
+
+/// The most pending rows that share an entry.
+const SHARED_ROWS_MAX: usize = 32;
 
 #[derive(Debug)]
 pub(super) struct Snapshot {
@@ -53,7 +55,7 @@ impl Snapshot {
         state.flush(cx);
         let start = state.journal.next_offset;
         state.write(entry);
-        for (second, count) in state.dead_letters.rates().clone() {
+        for (second, count) in state.dead_letters.per_second.clone() {
             state.write(Entry::DeadLetterRate(second, count));
         }
         Self {
@@ -78,9 +80,9 @@ impl Snapshot {
 
     /// Writes the next rows, or ends the snapshot.
     pub fn advance(&mut self, state: &mut State, cx: &mut ShareContext) -> Progress {
-        let mut budget = Budget::new(cx);
+        state.begin_work(cx);
         while let Some((&table, later)) = self.tables.split_first() {
-            if budget.is_spent() {
+            if !state.has_budget() {
                 return Progress::Written;
             }
             match self
@@ -90,7 +92,7 @@ impl Snapshot {
                 Some(next) => self.cursor = next,
                 None => (self.tables, self.cursor) = (later, 0),
             }
-            budget.spend_row(0);
+            state.spend_row(0);
             state.end_transition(cx);
         }
         state.write(Entry::SnapshotEnd);
@@ -107,23 +109,33 @@ impl Snapshot {
     fn write_row(&mut self, table: Table, state: &mut State) -> Option<u64> {
         match table {
             Table::Window => {
-                let (first, run) = state
-                    .window
-                    .next(self.cursor)
-                    .filter(|run| run.0 < self.window_end)?;
-                state.write(Entry::Run(first, run.clone()));
-                Some(first)
+                let window = &state.window;
+                let (first, row) = window.rows_from(self.cursor).next()?;
+                let mut admitted = Admitted::default();
+                (admitted.bytes, admitted.timestamp_ms) = (row.bytes, row.timestamp_ms);
+                for (offset, other) in window.rows_from(first).take(SHARED_ROWS_MAX) {
+                    if other != admitted.row(other.key) || !window.is_pending(offset) {
+                        break;
+                    }
+                    admitted.push(offset, other.key);
+                }
+                let last = admitted.offsets.end().checked_sub(1);
+                state.write(match last {
+                    Some(_) => admitted.into_entry(),
+                    None => Entry::Row(first, row, window.phase(first)),
+                });
+                last.or(Some(first)).filter(|last| *last < self.window_end)
             }
             Table::Parked => {
-                let (offset, parked) = state
-                    .parked
-                    .next(self.cursor)
-                    .filter(|(offset, _)| Some(*offset) <= self.last_parked)?;
+                let (offset, parked) = state.parked.rows_from(self.cursor).next()?;
                 if let Some(failure) = state.parked.failure(offset) {
                     state.write(Entry::LastFailure(failure));
                 }
                 state.write(Entry::ParkedRow(offset, parked));
-                Some(offset)
+                if let Some(history) = state.parked.history(offset) {
+                    state.write(Entry::History(offset, history));
+                }
+                Some(offset).filter(|offset| Some(*offset) < self.last_parked)
             }
             Table::Lanes => {
                 let next = state.lanes.chunks_from((self.lane, self.cursor)).next();
@@ -138,15 +150,15 @@ impl Snapshot {
                 Some(key.0)
             }
             Table::Settlements => {
-                let (sequence, range) = state
-                    .recent
-                    .next(self.cursor)
-                    .filter(|settlement| settlement.0 <= self.last_settlement)?;
-                state.write(Entry::Settled(sequence, range));
+                let next = state.recent.by_sequence.range(self.cursor..).next();
+                let (&sequence, settled) =
+                    next.filter(|(sequence, _)| **sequence <= self.last_settlement)?;
+                state.write(Entry::Settled(sequence, settled.clone()));
                 Some(sequence)
             }
             Table::DeadLetters => {
-                let (sequence, offset, copy) = state.dead_letters.next(self.cursor)?;
+                let (&sequence, &(offset, copy)) =
+                    state.dead_letters.pending.range(self.cursor..).next()?;
                 state.write(Entry::DeadLetterRow(sequence, offset, copy));
                 Some(sequence)
             }

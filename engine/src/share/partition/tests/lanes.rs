@@ -1,7 +1,6 @@
 //! Messages that wait behind a paused, delayed or slow key.
 
 use super::*;
-use crate::share::partition::entry::Reason;
 
 fn lost(world: &mut World) -> Vec<(bool, u64, u64)> {
     let gaps = world.paused().into_iter().filter(|entry| entry.lost > 0);
@@ -111,7 +110,7 @@ fn stopped_group_that_retention_overtakes_waits_unless_the_topic_continues() {
 }
 
 #[test]
-fn purge_removes_undelivered_messages_and_is_not_a_gap() {
+fn purge_removes_waiting_messages_and_retries_and_is_not_a_gap() {
     for contract in CONTRACTS {
         let mut world = World::new(contract);
         world.policy.waits_at_gap = true;
@@ -126,10 +125,43 @@ fn purge_removes_undelivered_messages_and_is_not_a_gap() {
         world.handle(ShareAction::Purge(Offset(7), None)).unwrap();
         world.settle(&returned, Outcome::Return);
         world.sleep(60_000);
-        assert_eq!(world.drain(Outcome::Ack), [0, 7], "{contract:?}");
+        assert_eq!(world.drain(Outcome::Ack), [7], "{contract:?}");
         let status = world.status();
-        assert_eq!((status.totals.expired, status.unfinished), (6, 0));
+        assert_eq!((status.totals.expired, status.unfinished), (7, 0));
     }
+}
+
+#[test]
+fn message_that_is_purged_during_its_lease_is_not_retried_but_a_dead_letter_can_be_redriven() {
+    let mut world = World::new(Contract::PauseKey);
+    world.publish("ab");
+    let [dead, retried] = world.expect([0, 1]);
+    world.settle([&dead], reject());
+    world.settle([&retried], release());
+    world.sleep(1_000);
+    let [retried] = world.expect([1]);
+    world.source.start = 2;
+    world.handle(ShareAction::Purge(Offset(2), None)).unwrap();
+    world.settle([&retried], release());
+    world.start_redrive();
+    world.sleep(5_000);
+    let redriven = world.expect([0]);
+    world.settle(&redriven, release());
+    world.sleep(5_000);
+    assert_eq!(world.drain(Outcome::Ack), [0]);
+    assert_eq!(world.status().unfinished, 0);
+}
+
+#[test]
+fn messages_of_any_number_of_paused_keys_are_counted() {
+    let mut world = World::new(Contract::PauseKey);
+    world.publish_delayed((0..6_000_u32).map(|number| (format!("{}", number % 2_000), 0)));
+    world.drain(reject());
+    assert_eq!(world.status().paused_messages, 6_000);
+    world.sleep(2_000);
+    world.skip("7").unwrap();
+    world.fail_over();
+    assert_eq!(world.status().paused_messages, 5_997);
 }
 
 #[test]
@@ -287,7 +319,7 @@ fn replay_keeps_a_message_blocked_whose_run_precedes_the_snapshot() {
         offset: Offset(1),
         ..Message::default()
     };
-    state.apply(99, Entry::Parked(key, Reason::Waiting, 0, message));
-    state.apply(100, Entry::RunRemoved(1, 1));
+    state.replay(99, Entry::Parked(key, Reason::Waiting, 0, message));
+    state.replay(100, Entry::Removed([1].into_iter().collect()));
     assert_eq!(state.parked.waiting_ready(), 0);
 }

@@ -2,47 +2,45 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::ToString;
-use core::iter::successors;
 
 use corelog_batch::{BatchBuilder, BatchOptions, Codec};
 
 use super::*;
 use crate::encoding::encode;
-use crate::share::partition::entry::Order;
+use crate::share::tables::Tables;
+use crate::share::tables::entry::Order;
 use crate::tests::rng::Rng;
 
 /// The durable state and the ready queues.
 fn describe(partition: &SharePartition) -> String {
-    let State {
+    let Tables {
         window,
         parked,
         lanes,
         recent,
         dead_letters,
-        progress,
         ..
-    } = &partition.state;
-    let runs = successors(window.next(0), |run| window.next(run.0 + 1));
+    } = &*partition.state;
+    let progress = &partition.state.progress;
+    let rows = window
+        .rows_from(0)
+        .map(|(offset, row)| (offset, row, encode(&window.phase(offset), 0)));
     format!(
         "{:?}",
         (
             (
                 progress,
                 admin::status(&partition.state),
-                partition.outbox.state()
+                &partition.outbox.state
             ),
-            Vec::from_iter(runs.map(|run| encode(&run, 0))),
-            BTreeSet::from_iter(window.ready().map(|run| run.0)),
-            Vec::from_iter(successors(parked.next(0), |message| parked.next(message.0 + 1))),
-            Vec::from_iter(parked.due(u64::MAX).chain(parked.redriven())),
+            Vec::from_iter(rows),
+            BTreeSet::from_iter(window.ready().map(|row| row.0)),
+            Vec::from_iter(parked.rows_from(0).map(|row| (row, parked.history(row.0)))),
+            BTreeSet::from_iter(parked.ready().map(|row| row.0)),
             Vec::from_iter(parked.failures_from(0)),
             Vec::from_iter(lanes.chunks_from(Default::default())),
-            BTreeSet::from_iter(parked.waiting().map(|(offset, _)| offset)),
-            Vec::from_iter(successors(recent.next(0), |previous| recent.next(previous.0 + 1))),
-            (
-                Vec::from_iter(dead_letters.iter_from(0)),
-                dead_letters.rates()
-            ),
+            &recent.by_sequence,
+            (&dead_letters.pending, &dead_letters.per_second),
         )
     )
 }
@@ -65,7 +63,7 @@ struct Workload {
 impl Workload {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
-        let mut world = World::new(if rng.one_in(2) {
+        let mut world = World::before_upgrade(if rng.one_in(2) {
             Contract::PauseKey
         } else {
             rng.pick(&CONTRACTS)
@@ -74,6 +72,7 @@ impl Workload {
             window_messages_max: rng.pick(&[1, 8, 1_000]),
             chunk_bytes: rng.pick(&[1, 1_000, 10_000]),
             outage_failures: 3,
+            outage_messages_max: rng.pick(&[2, 1_000]),
             ready_messages: rng.pick(&[1, 100]),
             parked_max: rng.pick(&[1, 10, 1_000, 1_000]),
             dead_letters_pending_max: rng.pick(&[1, 100]),
@@ -92,6 +91,9 @@ impl Workload {
         world.request.bytes_max = rng.pick(&[150, 1 << 20]);
         world.policy.waits_at_gap = rng.one_in(2);
         world.policy.outage_ms_max = rng.pick(&[0, 5_000]);
+        if rng.one_in(2) {
+            world.finalize_upgrade();
+        }
         world.fail_over();
         Self {
             world,
@@ -141,6 +143,8 @@ impl Workload {
             }
             62 => world.is_congested = rng.one_in(4),
             63 => world.run(),
+            66 if rng.one_in(4) => world.finalize_upgrade(),
+            67 => world.policy.backoff_ms = rng.pick(&[100, 1_000]),
             65 if self.changes_contract => {
                 world.set_contract(rng.pick(&CONTRACTS));
                 // An empty log is replayed with the new order, which the live state takes on in a poll.
@@ -198,9 +202,7 @@ impl Workload {
     /// Whether the unfinished message at `offset` holds back its successors. A dead letter of an unordered partition does not.
     fn blocks(&self, offset: u64) -> bool {
         let state = &self.world.partition.as_ref().unwrap().state;
-        !self.changes_contract
-            || state.window.find(offset).is_some()
-            || state.parked.get(offset).is_some()
+        !self.changes_contract || state.has_row(offset)
     }
 
     fn lease(&mut self) {
@@ -327,7 +329,12 @@ impl Workload {
             "lost {:?}",
             self.unfinished
         );
-        assert_eq!(self.unfinished.len() as u64, totals.expired);
+        // A purge also removes redriven messages.
+        let lost = self.unfinished.len() as u64;
+        assert!(
+            (lost..=lost + totals.redriven).contains(&totals.expired),
+            "{lost} {totals:?}"
+        );
     }
 }
 
@@ -397,7 +404,7 @@ fn corrupt_entries_with_valid_checksums_do_not_panic() {
                     .map(drop)
                     .map_err(|error| error.to_string())
             };
-            journal::read_entries(batch, corrupt).unwrap();
+            read_records(batch, |_| true, corrupt).unwrap();
             let mut bytes = builder.build().unwrap();
             corelog_batch::stamp(&mut bytes, offsets.start as i64, 0);
             *batch = bytes.freeze();
@@ -435,8 +442,28 @@ fn corrupt_entries_with_valid_checksums_do_not_panic() {
 }
 
 #[test]
+fn nothing_of_format_2_is_written_before_the_upgrade_is_finalized() {
+    let mut world = World::before_upgrade(Contract::PauseKey);
+    world.settings.snapshot_bytes = 1;
+    world.publish("aab..");
+    for outcome in [release(), release(), Outcome::Ack] {
+        world.drain(outcome);
+        world.sleep(3_000);
+    }
+    for (_, batch) in &world.log.batches {
+        // The variants of format 1 end at 21.
+        let is_old = |_, bytes: &[u8]| {
+            (bytes[0] == 1 && bytes[2] <= 21)
+                .then_some(())
+                .ok_or(format!("{bytes:?}"))
+        };
+        read_records(batch, |_| true, is_old).unwrap();
+    }
+}
+
+#[test]
 fn log_with_an_unknown_format_or_without_its_beginning_is_rejected() {
-    assert!(Entry::parse(&[2, 0]).unwrap_err().contains("format 2"));
+    assert!(Entry::parse(&[3, 0]).unwrap_err().contains("format 3"));
     let mut world = World::new(Contract::DeadLetter);
     world.publish("a");
     world.drain(Outcome::Ack);
