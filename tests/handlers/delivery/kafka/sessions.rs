@@ -493,8 +493,12 @@ fn fetches_shrink_only_after_an_expiry_and_grow_again() {
 /// Clients close a connection that is idle while the application works through a fetch.
 #[test]
 fn member_that_reconnects_to_its_core_after_an_expiry_gets_a_small_fetch() {
-let broker = Broker::start_with(|options| options.cores = 1);
+    let broker = Broker::start_with(|options| options.cores = 1);
     let cluster = Cluster {
+        clock: broker.clock,
+        brokers: vec![broker],
+    };
+    let fixture = Fixture { cluster };
     let mut member = member_with_backlog(&fixture);
     assert_eq!(process(&fixture, &mut member, Vec::new(), 0).len(), 100);
     drop(member);
