@@ -55,13 +55,6 @@ impl<V: Copy + Default, const CLASSES: usize> PagedMap<V, CLASSES> {
         (page.masks[0] >> index & 1 == 1).then(|| &page.values[index])
     }
 
-    /// Like [`Self::get`], for a change that keeps the classes.
-    pub fn get_mut(&mut self, key: u64) -> Option<&mut V> {
-        let page = self.pages.get_mut(&(key / PAGE_KEYS))?;
-        let index = (key % PAGE_KEYS) as usize;
-        (page.masks[0] >> index & 1 == 1).then(|| &mut page.values[index])
-    }
-
     /// The entries of `class` at or after the key `from`.
     pub fn iter(&self, class: usize, from: u64) -> impl Iterator<Item = (u64, &V)> {
         let numbers = self.indexes[class].range(from / PAGE_KEYS..);

@@ -22,7 +22,7 @@ use corelog_base::rejection::{DetailedRejection, Rejection};
 use super::topic_name::{dead_letter_names, retry_topic_name};
 use super::{GroupConfig, GroupConfigChange, Image, STRING_BYTES_MAX, Topic, TopicSettings};
 use crate::image::SubscriptionIndex;
-use crate::settings::{AfterLastAttempt, OnGap};
+use crate::settings::OnGap;
 use crate::share::{RetryPolicy, Subscription, SubscriptionKind};
 use crate::tenant::Quota;
 
@@ -137,8 +137,7 @@ impl Image {
             .or(config.delivery_count_limit());
         Some(RetryPolicy {
             contract: topic.contract(),
-            pauses_after_last_attempt: topic.contract().is_ordered()
-                && topic.after_last_attempt() == AfterLastAttempt::Pause,
+            pauses_after_last_attempt: topic.pauses_after_last_attempt(),
             waits_at_gap: topic.on_gap() == OnGap::Wait,
             outage_ms_max: config.outage_max_ms().unwrap_or(topic.outage_max_ms()),
             is_paused: config.is_paused(),

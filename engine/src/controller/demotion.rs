@@ -20,7 +20,7 @@ use super::settings::ControllerSettings;
 use crate::disk::DiskLevel;
 use crate::ids::BrokerId;
 use crate::metadata::{
-    ClusterSetting, DemotionCause, FailureDomain, Image, MetadataRecord, Setting, VoterSet,
+    ClusterSetting, DemotionCause, FailureDomain, Image, MetadataRecord, VoterSet,
 };
 use crate::time::Monotonic;
 use crate::vitals::{
@@ -225,7 +225,7 @@ fn upper_median(values: impl Iterator<Item = u32>) -> u32 {
 fn delays_publishes(link: Link, image: &Image, reports: &ClusterVitals) -> bool {
     let is_end = |broker| broker == link.from || broker == link.to;
     image.topics().any(|topic| {
-        let min_insync = topic.settings.integer(Setting::MinInsyncReplicas) as usize;
+        let min_insync = topic.settings.min_insync_replicas();
         min_insync > 2
             && topic.iter().any(|(_, partition)| {
                 let voters = partition

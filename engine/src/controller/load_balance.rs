@@ -19,7 +19,7 @@ use super::view::View;
 use super::work_queue::WorkQueue;
 use crate::ids::{BrokerId, CoreIndex, PartitionId};
 use crate::load::{BrokerLoad, FollowerLoad, WINDOW_MS};
-use crate::metadata::{Partition, Replica, Setting};
+use crate::metadata::{Partition, Replica};
 use crate::partition::protocol::ControlRequest;
 use crate::time::Monotonic;
 
@@ -234,7 +234,7 @@ fn core_move<'a>(
     let partition = idle_partition(id, view, queue)?;
     // The other replicas must be able to commit while this one is stopped.
     let settings = &view.image.topic(id.topic)?.settings;
-    let required = settings.integer(Setting::MinInsyncReplicas).max(2);
+    let required = settings.min_insync_replicas().max(2);
     let replicas = &partition.replicas;
     let are_all_up = replicas.iter().all(|replica| view.is_live(replica.broker));
     if partition.leader == broker || !are_all_up || replicas.len() as i64 <= required {

@@ -240,7 +240,7 @@ pub fn create_dead_letter_topic(
         (Setting::TimestampAfterMaxMs, i64::MAX),
         (
             Setting::MinInsyncReplicas,
-            source.settings.integer(Setting::MinInsyncReplicas),
+            source.settings.min_insync_replicas() as i64,
         ),
     ];
     let mut configs = Vec::from(configs.map(|(setting, value)| (setting, value.to_string())));

@@ -254,9 +254,7 @@ fn changed_settings(
     if topic.partitioner != Partitioner::Routed {
         update_placement(topic, change, &mut settings)?;
     }
-    if topic.settings.is_tiered()
-        && !settings.is_tiered()
-        && !settings.flag(Setting::RemoteDeleteOnDisable)
+    if topic.settings.is_tiered() && !settings.is_tiered() && !settings.deletes_remote_on_disable()
     {
         let detail = "disabling remote.storage.enable deletes the remote segments; confirm it with \
             remote.log.delete.on.disable=true, or keep them readable with remote.log.copy.disable=true";

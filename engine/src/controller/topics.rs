@@ -552,7 +552,7 @@ pub(super) fn check_segment_settings(
     let age_ms = |settings: &TopicSettings| {
         settings
             .roll_ms()
-            .saturating_sub(settings.integer(Setting::SegmentJitterMs) as u64)
+            .saturating_sub(settings.segment_jitter_ms())
     };
     let age_name = if settings.roll_ms() < settings.segment_ms {
         "max.compaction.lag.ms minus segment.jitter.ms"

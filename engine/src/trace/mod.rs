@@ -22,7 +22,7 @@ use crate::metadata::Isolation;
 use crate::share::{Contract, DeadLetterState, FailedAttempt, History, Inspection, SourcePosition};
 
 pub use decision::decide;
-pub use waits::Wait;
+pub use waits::{KeyState, Wait};
 
 /// A traced message.
 #[derive(Clone, Debug)]

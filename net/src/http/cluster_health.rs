@@ -10,7 +10,7 @@ use corelog_engine::drive::DriveState;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, PartitionId};
 use corelog_engine::metadata::{
-    FAULT_TOLERANT_REPLICAS, Image, Setting, Topic, VoterSet, commit_quorum, qualified_name,
+    FAULT_TOLERANT_REPLICAS, Image, Topic, VoterSet, commit_quorum, qualified_name,
 };
 
 use super::HttpResponse;
@@ -77,7 +77,7 @@ impl Outage {
         let with_space =
             voters().filter(|voter| view.is_online(image, voter.broker) && !is_full(voter.broker));
         let in_sync = voters().filter(|voter| view.is_in_sync(image, id, partition, voter));
-        let min_insync = topic.settings.integer(Setting::MinInsyncReplicas) as usize;
+        let min_insync = topic.settings.min_insync_replicas();
         if is_full(leader) {
             Some(Self::FullLeader)
         } else if voters().any(|voter| is_full(voter.broker))

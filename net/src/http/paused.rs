@@ -5,8 +5,9 @@ use corelog_api::share as api;
 pub use corelog_api::share::PausedQuery;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::share::{
-    KeyState, LISTED_ERROR_BYTES_MAX, LISTED_KEY_BYTES_MAX, PausedKey, SourcePosition,
+    LISTED_ERROR_BYTES_MAX, LISTED_KEY_BYTES_MAX, PausedKey, SourcePosition,
 };
+use corelog_engine::trace::KeyState;
 
 use super::body::BASE64;
 use super::enums::{ToApi, ToEngine};

@@ -11,8 +11,7 @@ use corelog_engine::disk::DiskLevel;
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, PartitionId};
 use corelog_engine::metadata::{
-    FAULT_TOLERANT_REPLICAS, Image, Partition, Setting, Topic, VoterSet, commit_quorum,
-    qualified_name,
+    FAULT_TOLERANT_REPLICAS, Image, Partition, Topic, VoterSet, commit_quorum, qualified_name,
 };
 
 /// Maximum number of partitions listed in one problem.
@@ -169,7 +168,7 @@ impl<'a> Redundancy<'a> {
             }
         }
         let voters = partition.voters(VoterSet::Established).count();
-        let min_insync = topic.settings.integer(Setting::MinInsyncReplicas) as usize;
+        let min_insync = topic.settings.min_insync_replicas();
         self.require(&working, commit_quorum(voters).max(min_insync.min(voters)));
         if view.is_changing_leader(image, id, partition) {
             weaknesses.push(Weakness::Partition("a leader transfer is unfinished"));

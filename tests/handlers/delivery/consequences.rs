@@ -102,7 +102,6 @@ fn deletion_reset_and_purge_name_the_work_that_they_would_discard() {
     let purged = [
         "retry or redrive of up to 1 message",
         "up to 1 leased message",
-        
     ];
     assert_mentions(&purge(5), &purged, &[]);
     assert_mentions(&purge(2), &["up to 2 messages"], &purged);

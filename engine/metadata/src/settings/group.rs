@@ -159,11 +159,6 @@ impl GroupConfig {
         self.0.insert(setting.name().into(), value);
     }
 
-    /// The value of an integer setting, if it is set. Prefer the method of its row.
-    pub fn explicit(&self, setting: GroupSetting) -> Option<i64> {
-        Some(setting.domain().read(Some(self.stored(setting)?)))
-    }
-
     /// The configured dead-letter topic.
     pub fn dead_letter_topic(&self) -> Option<&str> {
         self.corelog_dead_letter_topic()

@@ -252,6 +252,11 @@ pub struct SettingDescription {
 }
 
 impl TopicSettings {
+    /// Whether a dead letter pauses its key or partition.
+    pub fn pauses_after_last_attempt(&self) -> bool {
+        self.contract().is_ordered() && self.after_last_attempt() == AfterLastAttempt::Pause
+    }
+
     /// Returns these settings with `configs` applied, and the partitioner if `configs` specifies
     /// one.
     ///
@@ -355,17 +360,6 @@ impl TopicSettings {
 
     fn stored(&self, setting: Setting) -> Option<&str> {
         self.explicit.values.get(&setting).map(String::as_str)
-    }
-
-    /// The value of a boolean setting. Prefer the method of its row.
-    pub fn flag(&self, setting: Setting) -> bool {
-        setting.domain().read(self.stored(setting))
-    }
-
-    /// The value of an integer setting that has no field. Prefer the method of its row.
-    pub fn integer(&self, setting: Setting) -> i64 {
-        assert_eq!(flag_of(setting), 0, "{setting:?} has a field");
-        setting.domain().read(self.stored(setting))
     }
 
     /// The retention limits of both tiers together.

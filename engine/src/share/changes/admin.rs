@@ -31,7 +31,7 @@ pub fn status(state: &State) -> ShareStatus {
         ..
     } = &**state;
     let progress = &state.progress;
-    let counts = window.counts();
+    let counts = &window.counts;
     let first_row = window
         .unparked()
         .next()
@@ -50,7 +50,7 @@ pub fn status(state: &State) -> ShareStatus {
         .min();
     let gaps = state.gaps();
     let stored = if holds(Rule::LagIncludesParked) {
-        parked.len() as u64 - parked.count(Reason::Lost) + lanes.messages()
+        parked.len() as u64 - parked.count(Reason::Lost) + lanes.messages
     } else {
         0
     };
@@ -62,7 +62,7 @@ pub fn status(state: &State) -> ShareStatus {
         unfinished: counts.messages.saturating_add(stored),
         unfinished_bytes: counts
             .bytes
-            .saturating_add(parked.copy_bytes() + lanes.bytes()),
+            .saturating_add(parked.copy_bytes() + lanes.bytes),
         oldest_timestamp_ms: oldest
             .map(|oldest| oldest.1)
             .filter(|timestamp_ms| *timestamp_ms > 0),
@@ -97,7 +97,7 @@ pub fn ready(state: &State, now_ms: u64) -> u64 {
     let lanes = state.lanes.requests.iter().take(COUNTED_READY_MAX);
     let unopened =
         lanes.filter(|key| state.lanes.get(*key).map(|lane| lane.first) == state.oldest_of(*key));
-    let ready = state.window.counts().ready + (parked + unopened.count()) as u64;
+    let ready = state.window.counts.ready + (parked + unopened.count()) as u64;
     state.outage.trickle_end.map_or(ready, |_| ready.min(1))
 }
 

@@ -25,7 +25,7 @@ use crate::share::tables::entry::{Entry, KeyHash, listed_key};
 use crate::ids::{Offset, PartitionId, PartitionIndex};
 use crate::metadata::placement::KeyRule;
 use crate::mutations::{Rule, holds};
-use crate::share::source::cache::{Lookup, SourceCache};
+use crate::share::source::{Lookup, SourceCache};
 use crate::share::state::State;
 use crate::share::{
     CallResult, CallToken, Contract, KeyQuery, PausedKey, ShareAction, ShareCall, ShareContext,

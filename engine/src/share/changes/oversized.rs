@@ -7,8 +7,7 @@
 
 use super::retention::pause_key;
 use crate::share::ShareContext;
-use crate::share::source::cache::{Lookup, SourceCache};
-use crate::share::source::copies::Copies;
+use crate::share::source::{Copies, Lookup, SourceCache};
 use crate::share::state::State;
 use crate::share::tables::entry::{Entry, Reason};
 

@@ -9,7 +9,7 @@ use core::ops::Range;
 
 use crate::share::tables::entry::{Entry, Gap, KeyHash, ParkedMessage, Reason};
 
-use crate::share::source::cache::{Lookup, SourceCache};
+use crate::share::source::{Lookup, SourceCache};
 use crate::share::state::State;
 
 use crate::ids::Offset;

@@ -18,9 +18,7 @@ use alloc::vec::Vec;
 use super::retention::{give_up, pause_partition};
 use crate::mutations::{Rule, holds};
 use crate::share::failures::retries;
-use crate::share::source::buffers::{Buffers, capacity_bytes};
-use crate::share::source::cache::Lookup;
-use crate::share::source::copies::within;
+use crate::share::source::{Buffers, Lookup, capacity_bytes, within};
 use crate::share::state::State;
 use crate::share::tables::entry::{CopyRef, Entry, KeyHash, Order, ParkedMessage, Reason, Row};
 use crate::share::waiting::delays;
@@ -54,7 +52,7 @@ impl OrderStage {
             || parked.has_tombstones()
         {
             Self::Deferred
-        } else if state.window.counts().followers > 0 {
+        } else if state.window.counts.followers > 0 {
             Self::AwaitingRuns
         } else {
             Self::Rekeying

@@ -4,8 +4,7 @@ use core::mem::take;
 
 use crate::share::ShareContext;
 use crate::share::changes::draining::Draining;
-use crate::share::source::batch::SourceBatch;
-use crate::share::source::cache::{Lookup, SourceCache};
+use crate::share::source::{Lookup, SourceBatch, SourceCache};
 use crate::share::state::State;
 use crate::share::tables::entry::Admitted;
 use crate::share::waiting::delays::{self, Delayed};

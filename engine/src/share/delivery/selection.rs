@@ -17,8 +17,7 @@ use core::{mem, ptr};
 use bytes::Bytes;
 use corelog_batch::HEADER_BYTES;
 
-use crate::share::source::buffers::Buffers;
-use crate::share::source::copies::Copies;
+use crate::share::source::{Buffers, Copies, Lookup, SourceBatch};
 use crate::share::tables::entry::{
     Entry, KeyHash, Lease, Origin, ParkedMessage, Phase, Reason, Row,
 };
@@ -27,8 +26,6 @@ use crate::share::tables::offsets::Offsets;
 use crate::ids::{Offset, PartitionId};
 use crate::mutations::{Rule, holds};
 use crate::share::message::{DeliveryEncoder, Message};
-use crate::share::source::batch::SourceBatch;
-use crate::share::source::cache::Lookup;
 use crate::share::state::State;
 use crate::share::{
     Availability, Contract, ErrorClass, LeaseId, LeaseRequest, Leased, LeasedRange, Recipient,
@@ -43,6 +40,11 @@ const UNCACHED_MAX: usize = 32;
 
 /// Redriven messages come first in one of this many leases, so that a backlog cannot starve them.
 const REDRIVE_INTERVAL_LEASES: u64 = 8;
+
+/// Keys take turns in one of this many large leases. The others take the oldest messages, which share batches and keep the long
+/// queues from falling behind.
+const TURN_INTERVAL_LEASES: u64 = 4;
+const LARGE_LEASE_MESSAGES: u32 = 64;
 
 /// An upper estimate of the size of the headers that the broker adds, without the error text.
 const ADDED_HEADER_BYTES: usize = 256;
@@ -84,30 +86,21 @@ pub enum Offer {
     OnlyIsolated,
 }
 
-/// How much a [`Selection`] may take.
-#[derive(Clone, Copy, Debug)]
-pub struct Limits {
-    pub messages_max: u32,
-    pub messages_extra: u32,
-    pub bytes_max: usize,
-    pub run_max: u32,
-}
-
-impl Limits {
-    /// Selects only the next message.
-    pub const NEXT: Self = Self {
-        messages_max: 1,
-        messages_extra: 0,
-        bytes_max: 0,
-        run_max: 1,
-    };
-}
+/// Selects only the next message.
+pub const NEXT: LeaseRequest = LeaseRequest {
+    messages_max: 1,
+    messages_extra: 0,
+    bytes_max: 0,
+    run_max: 1,
+    lease_ms: 0,
+    session: None,
+    is_combined: false,
+};
 
 pub struct Selection<'a> {
     parts: Vec<Part<'a>>,
-    messages_left: u32,
-    messages_extra: u32,
-    bytes_left: usize,
+    /// Its limits fall as parts are added.
+    request: LeaseRequest,
     /// The number of parked messages, and of retries among them, that may still be added.
     parked_left: usize,
     retries_left: u32,
@@ -138,7 +131,7 @@ impl Part<'_> {
 impl<'a> Selection<'a> {
     /// Returns `None` if no message is both ready and cached.
     pub fn new(
-        limits: Limits,
+        mut request: LeaseRequest,
         offer: Offer,
         state: &State,
         buffers: &'a Buffers,
@@ -146,17 +139,16 @@ impl<'a> Selection<'a> {
     ) -> Option<Self> {
         let (retries_left, messages_max) = state.outage.limits(cx.now.monotonic);
         let messages_max = messages_max.min(MESSAGES_MAX);
-        let messages_left = limits.messages_max.min(messages_max);
-        let leased = state.window.counts().parked as usize;
+        request.messages_max = request.messages_max.min(messages_max);
+        request.messages_extra = request
+            .messages_extra
+            .min(messages_max - request.messages_max);
+        let leased = state.window.counts.parked as usize;
         // Only finishing parked messages releases their memory, so the limit must allow one lease of them.
         let has_memory = leased == 0 || state.window.memory_bytes() <= cx.memory_bytes_max;
         let mut selection = Self {
-            parts: Vec::with_capacity(
-                state.window.counts().ready.min(messages_left.into()) as usize
-            ),
-            messages_left,
-            messages_extra: limits.messages_extra.min(messages_max - messages_left),
-            bytes_left: limits.bytes_max,
+            parts: Vec::new(),
+            request,
             parked_left: usize::from(has_memory)
                 * cx.settings.window_messages_max.saturating_sub(leased),
             retries_left,
@@ -171,15 +163,15 @@ impl<'a> Selection<'a> {
             suspects.is_some() && (!state.has_leased_suspects || !holds(Rule::SuspectsSplit));
         if offer != Offer::OnlyIsolated && !prefers_suspects {
             selection.add_ordinary(state, cx);
-            if limits.run_max > 1 {
-                selection.add_successors(limits.run_max, state, cx);
+            if request.run_max > 1 {
+                selection.add_successors(request.run_max, state, cx);
             }
         }
         if selection.parts.is_empty()
             && let Some(kind) = suspects
         {
             selection.kind = kind;
-            selection.messages_left = messages_left.min(selection.response_limit());
+            selection.request.messages_max = request.messages_max.min(selection.response_limit());
             selection.add_parked(state.parked.due(Reason::Retry, cx.now.wall.0));
         }
         (!selection.parts.is_empty()).then_some(selection)
@@ -203,7 +195,11 @@ impl<'a> Selection<'a> {
         if prefers_lanes {
             self.add_parked(state.parked.waiting());
         }
-        self.add_ready(state.window.ready());
+        if self.request.messages_max < LARGE_LEASE_MESSAGES || number % TURN_INTERVAL_LEASES == 1 {
+            self.add_ready(state.window.ready());
+        } else {
+            self.add_ready(state.window.oldest_ready());
+        }
         if !prefers_lanes {
             self.add_parked(state.parked.waiting());
         }
@@ -255,19 +251,19 @@ impl<'a> Selection<'a> {
 
     fn add(&mut self, part: Part<'a>, bytes: usize) {
         // The first part is always taken, or a message above the client's size limit could never be delivered.
-        if bytes > self.bytes_left && !self.parts.is_empty() {
-            self.messages_left = 0;
-            self.messages_extra = 0;
+        if bytes > self.request.bytes_max && !self.parts.is_empty() {
+            self.request.messages_max = 0;
+            self.request.messages_extra = 0;
         } else {
-            self.messages_left -= 1;
-            self.bytes_left = self.bytes_left.saturating_sub(bytes);
+            self.request.messages_max -= 1;
+            self.request.bytes_max = self.request.bytes_max.saturating_sub(bytes);
             self.parts.push(part);
         }
     }
 
     fn add_parked(&mut self, mut queue: impl Iterator<Item = (u64, ParkedMessage)>) {
         let mut passed = 0;
-        while self.messages_left > 0
+        while self.request.messages_max > 0
             && self.parked_left > 0
             && passed < PASSED_MESSAGES_MAX
             && let Some((offset, parked)) = queue.next()
@@ -316,13 +312,14 @@ impl<'a> Selection<'a> {
                 _ => None,
             };
             // The rest of a split batch would have to be sent again.
-            if self.messages_left == 0
-                && previous.is_some_and(|batch| batch.end() - offset <= self.messages_extra.into())
+            if self.request.messages_max == 0
+                && previous
+                    .is_some_and(|batch| batch.end() - offset <= self.request.messages_extra.into())
             {
-                self.messages_left = 1;
-                self.messages_extra -= 1;
+                self.request.messages_max = 1;
+                self.request.messages_extra -= 1;
             }
-            if self.messages_left == 0 || uncached == UNCACHED_MAX {
+            if self.request.messages_max == 0 || uncached == UNCACHED_MAX {
                 return;
             }
             if let Lookup::Batch(batch) =
@@ -358,7 +355,10 @@ impl<'a> Selection<'a> {
         let heads = self.parts.iter().filter(may_lead);
         let heads: Vec<(KeyHash, u64)> = heads.map(|part| (part.row.key, part.offset)).collect();
         for (index, &(key, mut offset)) in heads.iter().enumerate() {
-            let share = self.messages_left.div_ceil((heads.len() - index) as u32);
+            let share = self
+                .request
+                .messages_max
+                .div_ceil((heads.len() - index) as u32);
             for _ in 0..share.min(run_max - 1) {
                 let Some(next) = state.next_in_turn(key, offset + 1) else {
                     break;
@@ -388,12 +388,12 @@ impl<'a> Selection<'a> {
     /// Logs the lease and returns its messages.
     pub fn grant(
         mut self,
-        request: &LeaseRequest,
         recipient: &Recipient,
         source: PartitionId,
         state: &mut State,
         cx: &mut ShareContext,
     ) -> Leased {
+        let request = self.request;
         self.parts.sort_unstable_by_key(|part| part.offset);
         let slots = cx.image.slot_map(source.topic);
         let slot_epoch = slots.map_or(0, |slots| slots.epoch_of(source.partition.get()));
@@ -491,7 +491,7 @@ impl<'a> Selection<'a> {
         let mut batches = Vec::new();
         let mut encoder = new_encoder();
         let mut previous_end = 0;
-        let mut spare_bytes = self.bytes_left;
+        let mut spare_bytes = self.request.bytes_max;
         let mut groups = self.parts.chunk_by(Part::shares_batch).peekable();
         while let Some(group) = groups.next() {
             let free = previous_end
@@ -569,5 +569,5 @@ fn available(state: &State, cx: &ShareContext) -> u32 {
     let parked = state
         .parked
         .ready_count(cx.now.wall.0, 64, retries_max.min(64) as usize);
-    (state.window.counts().ready + parked as u64).min(messages_max.into()) as u32
+    (state.window.counts.ready + parked as u64).min(messages_max.into()) as u32
 }

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 use crate::limits::{DELAY_MS_MAX, LEASE_MS};
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
-use crate::share::source::copies::Copies;
+use crate::share::source::Copies;
 use crate::share::state::State;
 use crate::share::tables::entry::{
     Entry, FailedDelivery, Lease, Phase, Reason, Row, SettledSet, SettlementKind,
@@ -231,7 +231,7 @@ fn held_at(offset: u64, Holder::Receipt(id): Holder, state: &State) -> Option<(R
 /// Whether the outstanding messages of the row's key are a run. They may be unrelated if the order has changed during the lease.
 fn is_in_run(row: Row, lease: &Lease, state: &State) -> bool {
     row.key.is_ordered()
-        && state.window.counts().followers > 0
+        && state.window.counts.followers > 0
         && Some(lease.id) > state.progress.reordered_after
 }
 

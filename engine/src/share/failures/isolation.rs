@@ -22,7 +22,7 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::mem::take;
 
-use super::reservation_round::{Fingerprint, Round, Tokens, UNAVAILABLE_WAIT_MS};
+use super::reservation_round::{Fingerprint, Round, UNAVAILABLE_WAIT_MS};
 use crate::ids::PartitionId;
 use crate::mutations::{Rule, holds};
 use crate::share::state::State;
@@ -61,7 +61,7 @@ pub struct Isolation {
     log: PartitionId,
     claim: Option<Claim>,
     round: Option<Round>,
-    tokens: Tokens,
+    last_token: u64,
     /// The duration of the latest round in which all logs responded, in milliseconds.
     round_ms: u64,
     /// The highest log that may have a reservation of this log.
@@ -147,7 +147,7 @@ impl Isolation {
             log,
             claim: None,
             round: None,
-            tokens: Tokens::default(),
+            last_token: 0,
             round_ms: 0,
             announced_through: None,
             reservations: BTreeMap::new(),
@@ -304,7 +304,7 @@ impl Isolation {
     }
 
     pub fn next_wake(&self, now: Monotonic) -> Option<Monotonic> {
-        let round = self.round.as_ref().map(Round::deadline);
+        let round = self.round.as_ref().map(|round| round.deadline);
         let expiries = self.reservations.values();
         expiries
             .map(|reservation| reservation.expires_at)
@@ -372,7 +372,7 @@ impl Isolation {
         if must_yield || (claim.is_none() && round.reservation.is_some()) {
             round.skip_remaining();
         }
-        let asked = round.advance(self.log, &mut self.tokens, cx);
+        let asked = round.advance(self.log, &mut self.last_token, cx);
         if round.reservation.is_some() {
             self.announced_through = self.announced_through.max(asked);
         }

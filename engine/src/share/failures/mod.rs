@@ -4,4 +4,4 @@ pub mod retries;
 mod reservation_round;
 pub mod isolation;
 
-pub use reservation_round::Tokens;
+pub use reservation_round::RESERVATION_SENDER;

@@ -24,22 +24,8 @@ pub const UNAVAILABLE_WAIT_MS: u64 = 3_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fingerprint(u64);
 
-/// Issues the tokens of requests. As for a `Reader`, the lowest byte identifies the sender.
-#[derive(Debug, Default)]
-pub struct Tokens(u64);
-
-impl Tokens {
-    const SENDER: u8 = 15;
-
-    pub fn owns(token: CallToken) -> bool {
-        token.0 as u8 == Self::SENDER
-    }
-
-    fn issue(&mut self) -> CallToken {
-        self.0 += 1;
-        CallToken((self.0 << 8) | u64::from(Self::SENDER))
-    }
-}
+/// The lowest byte of the token of each request. As for a `Reader`, it identifies the sender.
+pub const RESERVATION_SENDER: u8 = 15;
 
 #[derive(Debug)]
 pub struct Round {
@@ -56,7 +42,7 @@ pub struct Round {
     remaining: Vec<PartitionId>,
     in_flight: BTreeMap<CallToken, PartitionId>,
     /// When the round gives up, unless another response arrives.
-    deadline: Monotonic,
+    pub deadline: Monotonic,
 }
 
 impl Round {
@@ -84,10 +70,6 @@ impl Round {
         logs * size_of::<PartitionId>()
     }
 
-    pub fn deadline(&self) -> Monotonic {
-        self.deadline
-    }
-
     pub fn is_finished(&self) -> bool {
         self.remaining.is_empty() && self.in_flight.is_empty()
     }
@@ -104,7 +86,7 @@ impl Round {
     pub fn advance(
         &mut self,
         claimant: PartitionId,
-        tokens: &mut Tokens,
+        last_token: &mut u64,
         cx: &mut ShareContext,
     ) -> Option<PartitionId> {
         if cx.now.monotonic >= self.deadline {
@@ -117,7 +99,8 @@ impl Round {
         while self.in_flight.len() < CALLS_MAX
             && let Some(log) = self.remaining.pop()
         {
-            let token = tokens.issue();
+            *last_token += 1 << 8;
+            let token = CallToken(*last_token | u64::from(RESERVATION_SENDER));
             let request = ShareCall::Share(ShareAction::Reserve(claimant, self.reservation));
             cx.effects.push(ShareEffect::Call(token, log, request));
             self.in_flight.insert(token, log);

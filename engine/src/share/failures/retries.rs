@@ -11,8 +11,7 @@ use crate::limits::COPY_BYTES_MAX;
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::message::{History, Message, truncated};
-use crate::share::source::buffers::Buffers;
-use crate::share::source::copies::Copies;
+use crate::share::source::{Buffers, Copies};
 use crate::share::state::State;
 use crate::share::tables::entry::{
     Entry, FailedDelivery, Format, KeyHash, ParkedMessage, Reason, listed_key,

@@ -3,7 +3,6 @@
 use super::SharePartition;
 use crate::share::changes::admin;
 use crate::share::changes::revision::{OrderStage, stops_frontier};
-use crate::share::source::reads::Reader;
 use crate::share::tables::entry::KeyHash;
 use crate::share::{Outbox, ShareContext, Stall, SubscriptionKind};
 
@@ -55,7 +54,7 @@ impl SharePartition {
     /// Why the gate is shut, or why messages do not reach it.
     pub(super) fn stall(&self, cx: &ShareContext) -> Option<Stall> {
         let state = &self.state;
-        let counts = state.window.counts();
+        let counts = &state.window.counts;
         // A sweep makes room in a window that has pending messages.
         let is_window_full = state.window_capacity(cx) == 0
             && counts.ready == 0
@@ -71,7 +70,7 @@ impl SharePartition {
                 Stall::Draining
             }
             _ if self.outbox.is_failing() => Stall::DeadLetterTopic,
-            _ if self.buffers.readers().any(Reader::is_failing) => Stall::Unreadable,
+            _ if self.buffers.readers().any(|reader| reader.is_failing) => Stall::Unreadable,
             Gate::Rekeying => Stall::OrderChange,
             _ if stops_frontier(state, cx) => Stall::OrderChange,
             _ if admin::failed_head(state, KeyHash::PARTITION).is_some() => Stall::FailedMessage,
@@ -95,7 +94,7 @@ impl SharePartition {
     /// stores the messages that are delayed or behind a paused key.
     fn looks_ahead(&self, cx: &ShareContext) -> bool {
         let state = &self.state;
-        let counts = state.window.counts();
+        let counts = &state.window.counts;
         let is_undecided = counts.messages < cx.settings.ready_messages as u64
             || (counts.ready == 0 && state.has_stopped_messages());
         // A group that nobody uses any more would otherwise keep a copy of the whole topic.

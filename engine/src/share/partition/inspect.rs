@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::SharePartition;
 
 use crate::ids::Offset;
-use crate::share::source::cache::Lookup;
+use crate::share::source::Lookup;
 use crate::share::state::State;
 use crate::share::tables::entry::{KeyHash, Phase, Reason, SettlementKind};
 use crate::share::tables::journal::read_copies;

@@ -5,10 +5,9 @@ use super::gate::Gate;
 use crate::mutations::{Rule, holds};
 use crate::share::changes::revision::OrderStage;
 use crate::share::delivery::admission;
-use crate::share::delivery::selection::{Limits, Offer, Selection};
+use crate::share::delivery::selection::{NEXT, Offer, Selection};
 use crate::share::failures::isolation::Standing;
-use crate::share::source::buffers::{self, Needs};
-use crate::share::source::cache::Lookup;
+use crate::share::source::{Lookup, Needs, capacity_bytes};
 use crate::share::tables::entry::Reason;
 use crate::share::waiting::spill::Demand;
 use crate::share::{Availability, LeaseRequest, Leased, Recipient, ShareContext, WorkerId};
@@ -37,7 +36,7 @@ impl SharePartition {
         self.fill_window(cx);
         let offer = self.offer(known_worker(worker), cx);
         if let Ok(offer) = offer
-            && let Some(next) = Selection::new(Limits::NEXT, offer, &self.state, &self.buffers, cx)
+            && let Some(next) = Selection::new(NEXT, offer, &self.state, &self.buffers, cx)
         {
             return next.availability(&self.state, cx);
         }
@@ -102,17 +101,16 @@ impl SharePartition {
         let offer = self.offer(recipient.worker, cx).ok()?;
         // A worker settles a run in the order of the topic, which may not be that of this partition yet.
         let allows_runs = OrderStage::of(&self.state, cx) == OrderStage::Current;
-        let limits = Limits {
-            messages_max: request.messages_max,
-            messages_extra: request.messages_extra,
-            bytes_max: request.bytes_max,
-            run_max: if allows_runs { request.run_max } else { 1 },
+        let run_max = if allows_runs { request.run_max } else { 1 };
+        let request = LeaseRequest {
+            run_max,
+            ..*request
         };
-        let selection = Selection::new(limits, offer, &self.state, &self.buffers, cx)?;
+        let selection = Selection::new(request, offer, &self.state, &self.buffers, cx)?;
         let progress = &mut self.state.progress;
         // After a data loss in the retry log, workers may still hold receipts with the lost lease ids.
         progress.last_lease = progress.last_lease.max(cx.sequence_floor(self.log));
-        let leased = selection.grant(request, &recipient, self.source, &mut self.state, cx);
+        let leased = selection.grant(&recipient, self.source, &mut self.state, cx);
         if offer == Offer::OnlyIsolated {
             self.isolation.on_leased(leased.ranges[0].first.0);
         }
@@ -145,8 +143,7 @@ impl SharePartition {
         let buffers = &self.buffers;
         let now = cx.now.monotonic;
         let is_next = |offer| {
-            Selection::new(Limits::NEXT, offer, state, buffers, cx)
-                .is_some_and(|next| next.is_isolated())
+            Selection::new(NEXT, offer, state, buffers, cx).is_some_and(|next| next.is_isolated())
         };
         let next_retry = || state.parked.due(Reason::Retry, cx.now.wall.0).next();
         match self.isolation.on_fetch(worker, now) {
@@ -180,9 +177,9 @@ impl SharePartition {
     }
 
     fn needs_messages(&self, cx: &ShareContext) -> bool {
-        let counts = self.state.window.counts();
+        let counts = &self.state.window.counts;
         let target = (cx.settings.ready_messages as u64).max(2 * u64::from(self.lease_messages));
-        let bytes_max = buffers::capacity_bytes(&self.state, cx) as u64 / 4;
+        let bytes_max = capacity_bytes(&self.state, cx) as u64 / 4;
         let is_low = counts.ready == 0
             || (!cx.is_congested && counts.ready < target && counts.ready_bytes < bytes_max);
         is_low
@@ -233,7 +230,7 @@ impl SharePartition {
         if self.state.progress.is_rekeying {
             return;
         }
-        let ready = self.state.window.counts().ready;
+        let ready = self.state.window.counts.ready;
         let may_find_keys = self.state.is_indexed_by_key()
             && self.has_demand(cx)
             && self.state.outage.trickle_end.is_none();
@@ -268,8 +265,7 @@ impl SharePartition {
             copies: self.outbox_batch.clone(),
             chunks: self.opening.loading().collect(),
         };
-        self.rewrite
-            .add_needs(&mut needs.copies, &mut needs.chunks, state);
+        self.rewrite.add_needs(&mut needs, state, cx);
         self.revision.add_needs(&mut needs.copies, state, cx);
         self.buffers.update(&needs, state, cx);
     }

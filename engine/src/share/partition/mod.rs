@@ -22,12 +22,9 @@ use super::changes::revision::{self, Revision};
 use super::changes::{admin, oversized, retention};
 use super::delivery::settlement;
 use super::failures::isolation::Isolation;
-use super::failures::{Tokens, retries};
-use super::source::buffers::Buffers;
-use super::source::cache::Lookup;
-use super::source::copies;
+use super::failures::{RESERVATION_SENDER, retries};
+use crate::share::source::{Buffers, Lookup, SourceWatch, within};
 
-use super::source::watch::SourceWatch;
 use super::state::State;
 use super::state::outage::Outage;
 use super::tables::entry::{CopyRef, Entry};
@@ -225,12 +222,12 @@ impl SharePartition {
         let state = &mut self.state;
         if token == Outbox::TOKEN {
             if let Some(entry) = self.outbox.on_response(result, cx) {
-                let published = state
+                let mut published = state
                     .dead_letters
                     .pending
                     .keys()
                     .take(entry.completed as usize);
-                if let Some(&sequence) = published.last() {
+                if let Some(&sequence) = published.next_back() {
                     state.write(Entry::Published(sequence));
                     state.progress.dead_letter_at_ms = Some(cx.now.wall.0);
                 }
@@ -245,7 +242,7 @@ impl SharePartition {
             self.draining.on_response(result, state, cx);
         } else if token == Outage::TOKEN {
             state.outage.on_response(result, self.log, cx);
-        } else if Tokens::owns(token) {
+        } else if token.0 as u8 == RESERVATION_SENDER {
             self.isolation.on_response(token, &result, cx);
         } else if token == SourceWatch::TOKEN {
             self.watch
@@ -282,7 +279,7 @@ impl SharePartition {
             state.progress.gap = None;
         }
         let has_failures = state.has_failures();
-        let stored = state.parked.len() as u64 + state.lanes.messages();
+        let stored = state.parked.len() as u64 + state.lanes.messages;
         state.outage.poll(has_failures, stored, self.log, cx);
         if has_final_keys {
             oversized::restore_next(state, source, copies, cx);
@@ -445,7 +442,7 @@ impl SharePartition {
         let queue = pending.values().map(|(_, copy)| *copy).take(*counts.end());
         // A batch that grew while it was loading might never be complete.
         let count = match batch.len() {
-            0 => copies::within(queue.clone(), OUTBOX_BATCH_BYTES).count(),
+            0 => within(queue.clone(), OUTBOX_BATCH_BYTES).count(),
             count => count,
         };
         *batch = queue.take(count.max(*counts.start())).collect();

@@ -159,7 +159,7 @@ impl SharePartition {
 
         status.memberless_idle_ms = self.memberless_at.map(|at| cx.now.monotonic.ms_since(at));
         if !self.gate(cx).is_shut() && self.draining.stalled_by(state).is_none() {
-            let counts = state.window.counts();
+            let counts = &state.window.counts;
             status.ready = admin::ready(state, cx.now.wall.0);
             status.is_unread_ready =
                 counts.ready > 0 && 2 * counts.ready >= counts.queued && !state.outage.is_ongoing();
@@ -186,6 +186,6 @@ impl SharePartition {
                 .next()
                 .is_some_and(|(offset, _)| offset < offsets.end)
             || self.buffers.may_contain(&offsets)
-            || (window.overlaps(&offsets) && window.counts().leased > 0)
+            || (window.overlaps(&offsets) && window.counts.leased > 0)
     }
 }

@@ -127,7 +127,7 @@ impl Buffers {
         self.loaders
             .iter()
             .map(|loader| &loader.reader)
-            .chain(self.copies.readers())
+            .chain(&self.copies.readers)
     }
 
     /// Drops the source content if the group's isolation level has changed.
@@ -187,7 +187,7 @@ impl Buffers {
         // A leased message can still fail after the last fetch, and the source may have removed it by then.
         let is_idle = !needs.has_demand
             && !needs.expects_demand
-            && state.window.counts().leased == 0
+            && state.window.counts.leased == 0
             && needs.frontier.or(needs.spilled).is_none()
             && !(state.has_stopped_messages() && state.admits_chunks(cx));
         let capacity = capacity_bytes(state, cx);
@@ -323,9 +323,9 @@ impl Buffers {
         let now = cx.now.monotonic;
         // A key that fails leaves the rest of its chunk behind, which takes the room of other lanes.
         let may_block_lanes = !state.lanes.requests.is_empty()
-            && copies.cached_bytes() >= capacity / 8 * 3
+            && copies.bytes >= capacity / 8 * 3
             && now.ms_since(self.trimmed_at) >= TRIM_INTERVAL_MS;
-        if copies.cached_bytes() > kept_bytes || may_block_lanes {
+        if copies.bytes > kept_bytes || may_block_lanes {
             self.trimmed_at = now;
             let in_chunks = needs.chunks.iter().flat_map(|chunk| chunk.copies());
             let all = needed(COPIES_HIGH).into_iter().chain(in_chunks);
@@ -334,7 +334,7 @@ impl Buffers {
                 log_offsets.contains(&log_offset)
                     || is_open(message.offset.0, log_offset, state, now_ms)
             });
-            if copies.cached_bytes() > kept_bytes {
+            if copies.bytes > kept_bytes {
                 copies.retain(|log_offset, _| log_offsets.contains(&log_offset));
             }
         }
@@ -352,7 +352,7 @@ impl Buffers {
                 .flat_map(|(offset, head)| parked.queue(head.key, offset + 1).take(SUCCESSORS_MAX))
                 .filter_map(|offset| parked.get(offset))
                 .filter(|row| row.reason == Reason::Waiting);
-            let room = kept_bytes.saturating_sub(copies.cached_bytes());
+            let room = kept_bytes.saturating_sub(copies.bytes);
             // A copy that does not fit would be dropped and read again without end.
             let fitting = within(successors.map(|row| row.copy), room / 2);
             missing.extend(fitting.take_while(|copy| copy_memory_bytes(*copy) <= room / 2));

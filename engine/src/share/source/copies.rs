@@ -35,8 +35,8 @@ const FIRST_READER_ID: u8 = 16;
 pub struct Copies {
     log: PartitionId,
     messages: BTreeMap<u64, Message>,
-    bytes: usize,
-    readers: Vec<Reader>,
+    pub bytes: usize,
+    pub readers: Vec<Reader>,
     /// The copies to keep from the reads in flight, and their sizes.
     requested: BTreeMap<u64, usize>,
     /// The sizes of the large chunks in those reads, by log offset.
@@ -59,16 +59,8 @@ impl Copies {
         }
     }
 
-    pub fn cached_bytes(&self) -> usize {
-        self.bytes
-    }
-
     pub fn memory_bytes(&self) -> usize {
         self.bytes + self.readers.iter().map(Reader::memory_bytes).sum::<usize>()
-    }
-
-    pub fn readers(&self) -> &[Reader] {
-        &self.readers
     }
 
     pub fn is_reading(&self) -> bool {
@@ -172,9 +164,9 @@ impl Copies {
         let in_large = large.iter().flat_map(|chunk| chunk.copies());
         self.requested
             .extend(in_large.map(|copy| (copy.log_offset, copy.bytes)));
-        self.readers[reads..]
-            .iter_mut()
-            .for_each(Reader::clear_failure);
+        for unused in &mut self.readers[reads..] {
+            unused.is_failing = false;
+        }
     }
 
     pub fn on_response(

@@ -76,7 +76,7 @@ impl SourceLoader {
         match offset {
             Some(offset) if self.decoding.is_none() => self.reader.read(offset, bytes_max, cx),
             Some(_) => {}
-            None => self.reader.clear_failure(),
+            None => self.reader.is_failing = false,
         }
     }
 

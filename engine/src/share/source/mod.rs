@@ -1,9 +1,15 @@
 //! Reads and buffers the content of messages, from the source partition and from their copies in the retry log.
 
-pub mod reads;
-pub mod batch;
-pub mod cache;
+mod reads;
+mod batch;
+mod cache;
 mod loader;
-pub mod copies;
-pub mod buffers;
-pub mod watch;
+mod copies;
+mod buffers;
+mod watch;
+
+pub use batch::SourceBatch;
+pub use buffers::{Buffers, Needs, capacity_bytes};
+pub use cache::{Lookup, SourceCache};
+pub use copies::{Copies, chunk_memory_bytes, within};
+pub use watch::SourceWatch;

@@ -29,7 +29,7 @@ pub struct Reader {
     retry_at: Monotonic,
     isolation: Isolation,
     end_seen: Option<EndSeen>,
-    is_failing: bool,
+    pub is_failing: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -81,10 +81,6 @@ impl Reader {
     /// The offset of the read in flight.
     pub fn offset(&self) -> Option<u64> {
         self.in_flight.map(|read| read.offset)
-    }
-
-    pub fn is_failing(&self) -> bool {
-        self.is_failing
     }
 
     pub fn memory_bytes(&self) -> usize {
@@ -199,11 +195,6 @@ impl Reader {
     pub fn fail(&mut self, cx: &ShareContext) {
         self.is_failing = true;
         self.back_off(cx);
-    }
-
-    /// Clears a failure once its data is no longer needed.
-    pub fn clear_failure(&mut self) {
-        self.is_failing = false;
     }
 
     pub fn back_off(&mut self, cx: &ShareContext) {

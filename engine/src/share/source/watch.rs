@@ -164,7 +164,7 @@ impl SourceWatch {
 
     /// When the next check is due, unless the poll of every second suffices.
     pub fn next_wake(&self, state: &State) -> Option<Monotonic> {
-        let counts = state.window.counts();
+        let counts = &state.window.counts;
         (counts.leased > 0 && counts.messages > 0 && !self.is_querying)
             .then(|| self.checked_at.plus_ms(LEASED_INTERVAL_MS))
     }

@@ -122,9 +122,11 @@ impl State {
         self.write(Entry::Chunk(key, offset, Some(chunk)));
     }
 
-    /// Gives a chunk of `bytes` that fills a batch by itself a compressed batch of its own, so that a read returns nothing else.
+    /// Gives a chunk that fills a batch by itself a compressed batch of its own, so that a read returns nothing else.
     /// Must be called between transitions.
-    pub fn begin_chunk(&mut self, bytes: usize, cx: &mut ShareContext) {
+    pub fn begin_chunk(&mut self, messages: &[Message], cx: &mut ShareContext) {
+        let bytes = messages.iter().map(Message::bytes).sum();
+        self.spend(bytes);
         if bytes >= cx.settings.append_bytes {
             self.flush(cx);
             self.journal.compresses = true;
@@ -232,7 +234,7 @@ impl State {
 
     /// Whether a message has failed and is to be retried, or may be about to fail.
     pub fn has_failures(&self) -> bool {
-        let counts = self.window.counts();
+        let counts = &self.window.counts;
         self.parked.count(Reason::Retry) + counts.failed + counts.leased > 0
     }
 
@@ -257,7 +259,7 @@ impl State {
         self.window.memory_bytes()
             + self.parked.memory_bytes()
             + self.lanes.memory_bytes()
-            + self.held_keys.memory_bytes()
+            + self.held_keys.memory_bytes
             + self.dead_letters.memory_bytes()
     }
 
@@ -267,12 +269,12 @@ impl State {
 
     /// The size of the failed and delayed messages that are stored in the retry log.
     pub fn copy_bytes(&self) -> u64 {
-        self.parked.copy_bytes() - self.parked.waiting_bytes() + self.dead_letters.copy_bytes()
+        self.parked.copy_bytes() - self.parked.waiting_bytes() + self.dead_letters.copy_bytes
     }
 
     /// The size of the other messages that are stored in the retry log.
     pub fn lane_bytes(&self) -> u64 {
-        self.lanes.bytes() + self.parked.waiting_bytes()
+        self.lanes.bytes + self.parked.waiting_bytes()
     }
 
     /// The size of all messages that are stored in the retry log.
@@ -283,7 +285,7 @@ impl State {
     /// Whether a limit forbids taking on new messages.
     pub fn is_full(&self, cx: &ShareContext) -> bool {
         // Of the messages that wait for their key, only those that are leased or next can fail.
-        let counts = self.window.counts();
+        let counts = &self.window.counts;
         let leased = counts
             .parked
             .saturating_sub(counts.repeated + counts.delayed) as usize;
@@ -316,7 +318,7 @@ impl State {
 
     /// The number of messages that the window can still take.
     pub fn window_capacity(&self, cx: &ShareContext) -> u64 {
-        let counts = self.window.counts();
+        let counts = &self.window.counts;
         // Messages that only wait for their key must leave memory for the copies of failed ones.
         let has_queues = counts.queued > counts.ready;
         let is_short_of_memory = self.message_memory_bytes() > cx.memory_bytes_max

@@ -14,7 +14,7 @@ pub struct DeadLetters {
     pub pending: BTreeMap<u64, (u64, CopyRef)>,
     /// The source offset and the sequence of each.
     by_offset: BTreeSet<(u64, u64)>,
-    copy_bytes: u64,
+    pub copy_bytes: u64,
     /// The number of dead letters in each recent second.
     pub per_second: BTreeMap<u64, u32>,
 }
@@ -22,10 +22,6 @@ pub struct DeadLetters {
 impl DeadLetters {
     pub fn len(&self) -> usize {
         self.pending.len()
-    }
-
-    pub fn copy_bytes(&self) -> u64 {
-        self.copy_bytes
     }
 
     pub fn memory_bytes(&self) -> usize {

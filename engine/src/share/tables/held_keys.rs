@@ -19,16 +19,12 @@ const HELD_KEY_BYTES: usize = 240;
 pub struct HeldKeys {
     keys: BTreeMap<KeyHash, PausedKey>,
     by_offset: BTreeSet<(u64, KeyHash)>,
-    memory_bytes: usize,
+    pub memory_bytes: usize,
 }
 
 impl HeldKeys {
     pub fn len(&self) -> usize {
         self.keys.len()
-    }
-
-    pub fn memory_bytes(&self) -> usize {
-        self.memory_bytes
     }
 
     pub fn get(&self, key: KeyHash) -> Option<&PausedKey> {

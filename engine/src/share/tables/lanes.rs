@@ -38,9 +38,9 @@ pub struct Lanes {
     fronts: BTreeSet<(u64, KeyHash)>,
     /// The keys that may need their next chunk. They are not logged.
     pub requests: Turns<KeyHash>,
-    messages: u64,
-    bytes: u64,
-    small_chunks: usize,
+    pub messages: u64,
+    pub bytes: u64,
+    pub small_chunks: usize,
     small_chunk_bytes: usize,
 }
 
@@ -62,20 +62,8 @@ impl Lanes {
         self.lanes.len()
     }
 
-    pub fn messages(&self) -> u64 {
-        self.messages
-    }
-
-    pub fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
     pub fn is_small(&self, chunk: &Chunk) -> bool {
         (chunk.bytes as usize) < self.small_chunk_bytes
-    }
-
-    pub fn small_chunks(&self) -> usize {
-        self.small_chunks
     }
 
     /// The mean size of a chunk.

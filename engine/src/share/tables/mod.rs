@@ -22,7 +22,7 @@ use alloc::collections::BTreeSet;
 use core::iter::successors;
 
 use self::dead_letters::DeadLetters;
-use self::entry::{CopyRef, Entry, KeyHash, ParkedMessage, Phase, Progress, Reason, Row};
+use self::entry::{CopyRef, Entry, KeyHash, Order, ParkedMessage, Phase, Progress, Reason, Row};
 use self::held_keys::HeldKeys;
 use self::lanes::Lanes;
 use self::parked::Parked;
@@ -73,11 +73,13 @@ impl Tables {
     pub fn apply(&mut self, log_offset: u64, entry: Entry) {
         match entry {
             Entry::Admitted(admitted) => {
+                self.window.prefetch(admitted.keys.iter().copied());
                 for (offset, row) in admitted.rows() {
                     self.put_row(offset, row, &Phase::Pending);
                 }
             }
             Entry::Leased(lease, offsets) => {
+                self.prefetch(offsets.iter());
                 let phase = Phase::Leased(lease);
                 for offset in offsets.iter() {
                     // A replay that begins at a snapshot gets a missing row from that snapshot.
@@ -89,6 +91,7 @@ impl Tables {
                 }
             }
             Entry::Settled(sequence, settled) => {
+                self.prefetch(settled.offsets.iter());
                 for offset in settled.offsets.iter() {
                     match settled.leased_row(offset, &self.window) {
                         Some(row) if settled.keeps(row) => {
@@ -179,12 +182,10 @@ impl Tables {
         self.window.tidy();
     }
 
-    /// Keeps the snapshot in progress from truncating the copy at `log_offset`.
-    fn retain(&mut self, log_offset: u64) {
-        if let Some(floor) = &mut self.snapshot_floor
-            && holds(Rule::LiveCopyRetained)
-        {
-            *floor = log_offset.min(*floor);
+    fn prefetch(&self, offsets: impl Iterator<Item = u64>) {
+        if self.logged.order == Order::Key {
+            let rows = offsets.filter_map(|offset| self.window.get(offset));
+            self.window.prefetch(rows.map(|row| row.key));
         }
     }
 

@@ -9,6 +9,7 @@
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
+use core::hint::black_box;
 use core::iter::from_fn;
 use core::ops::Range;
 
@@ -24,11 +25,12 @@ const KEY_BYTES: usize = 160;
 const GRANT_BYTES: usize = 240;
 const REFERENCE_BYTES: usize = 24;
 
-/// The classes of rows: all, those whose content is only in the source, and the pending ones with and without an order.
+/// The classes of rows: all, those whose content is only in the source, the pending ones with and without an order, and the ready ones.
 const ALL: usize = 0;
 const UNPARKED: usize = 1;
 const QUEUED: usize = 2;
 const UNORDERED: usize = 3;
+const READY: usize = 4;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Status {
@@ -54,6 +56,18 @@ impl Slot {
     fn is_pending(&self) -> bool {
         matches!(self.status, Status::Waiting | Status::Ready(_))
     }
+
+    fn classes(&self) -> [bool; 5] {
+        let is_ready = matches!(self.status, Status::Ready(_));
+        let is_ordered = self.row.key.is_ordered();
+        [
+            true,
+            !self.row.is_parked(),
+            self.is_pending() && is_ordered,
+            is_ready && !is_ordered,
+            is_ready,
+        ]
+    }
 }
 
 /// The ascending offsets of one key.
@@ -74,7 +88,7 @@ struct Grant {
 
 #[derive(Debug)]
 pub struct Window {
-    slots: PagedMap<Slot, 4>,
+    slots: PagedMap<Slot, 5>,
     keys: HashMap<KeyHash, Queues, ahash::RandomState>,
     /// The turn and the offset of each ordered row that is ready, and of some that were.
     turns: VecDeque<(u64, u64)>,
@@ -84,7 +98,7 @@ pub struct Window {
     deadlines: BTreeSet<(Monotonic, u64)>,
     /// The failures of the messages without a copy, and of those with one.
     failures: [BTreeMap<u64, FailedDelivery>; 2],
-    counts: WindowCounts,
+    pub counts: WindowCounts,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -156,10 +170,6 @@ impl Default for Window {
 }
 
 impl Window {
-    pub fn counts(&self) -> &WindowCounts {
-        &self.counts
-    }
-
     pub fn memory_bytes(&self) -> usize {
         self.slots.memory_bytes()
             + self.keys.len() * KEY_BYTES
@@ -245,6 +255,28 @@ impl Window {
                 None => ordered.next().map(|(_, offset, row)| (offset, row)),
             }
         })
+    }
+
+    /// The same rows in offset order.
+    pub fn oldest_ready(&self) -> impl Iterator<Item = (u64, Row)> {
+        self.class(READY, 0)
+    }
+
+    /// Reads the queues of these keys and their next rows. Payloads keep evicting them from the CPU's caches, and the misses of a
+    /// short loop overlap, unlike those of the changes that follow.
+    pub fn prefetch(&self, keys: impl Iterator<Item = KeyHash>) {
+        let keys = Vec::from_iter(keys.filter(|key| key.is_ordered()));
+        let queues = Vec::from_iter(keys.iter().filter_map(|key| self.keys.get(key)));
+        let fronts = queues
+            .iter()
+            .flat_map(|queues| [queues.pending.front(), queues.outstanding.front()]);
+        let offsets = Vec::from_iter(fronts.flatten().copied());
+        black_box(
+            offsets
+                .iter()
+                .filter(|offset| self.is_pending(**offset))
+                .count(),
+        );
     }
 
     pub fn is_ready(&self, offset: u64) -> bool {
@@ -334,15 +366,8 @@ impl Window {
             is_repeated: attempt > 1,
         };
         let is_pending = slot.is_pending();
-        let is_ordered = row.key.is_ordered();
-        let classes = [
-            true,
-            !row.is_parked(),
-            is_pending && is_ordered,
-            is_pending && !is_ordered,
-        ];
         self.counts.add(&slot, 1);
-        if is_ordered {
+        if row.key.is_ordered() {
             let queues = self.keys.entry(row.key).or_default();
             self.counts.followers += u64::from(!is_pending && !queues.outstanding.is_empty());
             let queue = if is_pending {
@@ -357,7 +382,7 @@ impl Window {
                 _ => queue.push_back(offset),
             }
         }
-        if let Some(old) = self.slots.set(offset, slot, classes) {
+        if let Some(old) = self.slots.set(offset, slot, slot.classes()) {
             self.release(offset, &old);
         }
         if let Phase::Failed(delivery) = phase {
@@ -367,7 +392,7 @@ impl Window {
     }
 
     pub(super) fn remove(&mut self, offset: u64) {
-        if let Some(old) = self.slots.set(offset, Slot::default(), [false; 4]) {
+        if let Some(old) = self.slots.set(offset, Slot::default(), [false; 5]) {
             self.release(offset, &old);
         }
     }
@@ -432,11 +457,7 @@ impl Window {
 
     /// Gives the pending row of the ordered `key` at `offset` the next turn, or takes its turn away.
     pub(super) fn set_ready(&mut self, key: KeyHash, offset: u64, is_ready: bool) {
-        let Some(slot) = self
-            .slots
-            .get_mut(offset)
-            .filter(|slot| slot.row.key == key)
-        else {
+        let Some(&slot) = self.slots.get(offset).filter(|slot| slot.row.key == key) else {
             return;
         };
         let status = match slot.status {
@@ -448,9 +469,10 @@ impl Window {
             Status::Ready(_) if !is_ready => Status::Waiting,
             _ => return,
         };
-        self.counts.add(slot, -1);
-        slot.status = status;
-        self.counts.add(slot, 1);
+        let changed = Slot { status, ..slot };
+        self.counts.add(&slot, -1);
+        self.counts.add(&changed, 1);
+        self.slots.set(offset, changed, changed.classes());
     }
 
     /// Drops the turns that have ended, and returns memory that a backlog has left.

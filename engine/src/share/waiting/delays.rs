@@ -11,7 +11,7 @@ use super::spill::has_large_payload;
 use crate::limits::{COPY_BYTES_MAX, DELAY_MS_MAX};
 use crate::mutations::{Rule, holds};
 use crate::share::message::Message;
-use crate::share::source::batch::SourceBatch;
+use crate::share::source::SourceBatch;
 use crate::share::state::State;
 use crate::share::tables::entry::listed_key;
 use crate::share::{PausedKey, ShareContext};

@@ -9,8 +9,7 @@ use alloc::collections::BTreeMap;
 
 use super::delays;
 use crate::share::ShareContext;
-use crate::share::source::buffers::capacity_bytes;
-use crate::share::source::copies::{Copies, chunk_memory_bytes};
+use crate::share::source::{Copies, capacity_bytes, chunk_memory_bytes};
 use crate::share::state::State;
 use crate::share::tables::entry::{Chunk, CopyRef, Entry, KeyHash, ParkedMessage, Reason};
 use crate::time::Monotonic;
@@ -62,8 +61,7 @@ impl Opening {
             false
         });
         let bytes_max = capacity_bytes(state, cx) / 8 * 3;
-        let mut bytes =
-            copies.cached_bytes() + self.loading().map(chunk_memory_bytes).sum::<usize>();
+        let mut bytes = copies.bytes + self.loading().map(chunk_memory_bytes).sum::<usize>();
         while state.has_budget()
             && self.has_room(bytes, bytes_max, state)
             && let Some(key) = state.next_chunk_request()
@@ -94,7 +92,7 @@ impl Opening {
         // Without a message that a worker holds or can lease, nothing would ever make room.
         let is_only_work = self.loading.is_empty()
             && state.parked.waiting_ready() == 0
-            && state.window.counts().parked == 0;
+            && state.window.counts.parked == 0;
         is_only_work || (bytes < bytes_max && self.loading.len() < LOADING_MAX)
     }
 }

@@ -4,18 +4,16 @@
 //! A *copy* is a log entry with the content of a message. It is live while a row refers to it. A pass reads only live
 //! copies, and starts once most of the log is obsolete, so its cost is a fraction of that of writing the log.
 //!
-//! Invariant 1: a rewritten copy replaces its row only if that is unchanged since the read was planned. A copy that a
-//! pass leaves out merely keeps more of the log.
+//! A pass keeps only a cursor, so it never writes a row that has changed. A copy that it leaves out merely keeps more of the log.
 
-use alloc::collections::VecDeque;
 use alloc::vec::Vec;
+use core::iter::successors;
 
 use crate::limits::COPY_BYTES_MAX;
 use crate::share::ShareContext;
-use crate::share::source::buffers::capacity_bytes;
-use crate::share::source::copies::Copies;
+use crate::share::source::{Copies, Needs, capacity_bytes};
 use crate::share::state::State;
-use crate::share::tables::entry::{Chunk, CopyRef, Entry, KeyHash, Reason};
+use crate::share::tables::entry::{Chunk, CopyRef, Entry, KeyHash, ParkedMessage, Reason};
 
 /// A pass starts when the log has this many times the size of its live copies.
 const SIZE_FACTOR: u64 = 3;
@@ -29,8 +27,8 @@ const SMALL_CHUNKS_PER_LANE: usize = 16;
 /// Small chunks that fill a batch each are merged once the index of the lanes takes this much memory.
 const ROW_BYTES_MAX: usize = 4 << 20;
 
-/// The most items that are read together.
-const PLANNED_MAX: usize = 256;
+/// The most rows whose copies are read together.
+const READ_ROWS_MAX: usize = 256;
 
 #[derive(Debug, Default)]
 pub struct Rewrite {
@@ -47,9 +45,8 @@ struct Pass {
     below: u64,
     /// Whether lanes were being delivered when it began.
     is_draining: bool,
-    /// The next row to plan. An opened chunk becomes parked messages, so the lanes come first.
-    cursor: Option<Cursor>,
-    planned: VecDeque<Item>,
+    /// The next row. An opened chunk becomes parked messages, so the lanes come first.
+    cursor: Cursor,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -64,22 +61,40 @@ enum Cursor {
 enum Item {
     /// Consecutive chunks of a key, with their first offsets, which become one.
     Chunks(KeyHash, Vec<(u64, Chunk)>),
-    /// A parked message, by offset.
-    Parked(u64, CopyRef),
+    Parked(ParkedMessage),
     /// A dead letter, by sequence number.
     DeadLetter(u64, CopyRef),
+    /// The row needs no new copy.
+    Nothing,
 }
 
 impl Rewrite {
     /// Adds the content that the pass needs next.
-    pub fn add_needs(&self, copies: &mut Vec<CopyRef>, chunks: &mut Vec<Chunk>, state: &State) {
-        let planned = self.pass.iter().flat_map(|pass| &pass.planned);
-        // A snapshot may have truncated the copy of a row that has changed since it was planned. Its read would fail
-        // forever, and take the place of other reads.
-        for item in planned.filter(|item| item.is_current(state)) {
+    pub fn add_needs(&self, needs: &mut Needs, state: &State, cx: &ShareContext) {
+        let Some(pass) = &self.pass else {
+            return;
+        };
+        let visit = |cursor| pass.visit(cursor, state, cx);
+        let mut bytes = 0;
+        for (item, _) in
+            successors(visit(pass.cursor), |(_, next)| visit(*next)).take(READ_ROWS_MAX)
+        {
             match item {
-                Item::Chunks(_, parts) => chunks.extend(parts.iter().map(|(_, chunk)| chunk)),
-                Item::Parked(_, copy) | Item::DeadLetter(_, copy) => copies.push(*copy),
+                Item::Chunks(_, parts) => {
+                    needs.chunks.extend(parts.iter().map(|(_, chunk)| chunk));
+                    bytes += parts
+                        .iter()
+                        .map(|(_, chunk)| chunk.bytes as usize)
+                        .sum::<usize>();
+                }
+                Item::Parked(ParkedMessage { copy, .. }) | Item::DeadLetter(_, copy) => {
+                    needs.copies.push(copy);
+                    bytes += copy.bytes;
+                }
+                Item::Nothing => {}
+            }
+            if bytes > capacity_bytes(state, cx) / 32 {
+                return;
             }
         }
     }
@@ -100,22 +115,17 @@ impl Rewrite {
         };
         state.begin_work(cx);
         while state.has_budget() {
-            match pass.planned.front() {
-                Some(item) if !item.is_current(state) => {}
-                Some(item) if item.is_loaded(copies) => item.write(state, copies, cx),
-                Some(_) => return,
-                None if pass.cursor.is_some() => {
-                    pass.plan(state, cx);
-                    continue;
-                }
-                None => {
-                    self.needs_snapshot |= pass.below > 0;
-                    self.small_chunks = state.lanes.small_chunks();
-                    self.pass = None;
-                    return;
-                }
+            let Some((item, next)) = pass.visit(pass.cursor, state, cx) else {
+                self.needs_snapshot |= pass.below > 0;
+                self.small_chunks = state.lanes.small_chunks;
+                self.pass = None;
+                return;
+            };
+            if item.write(state, copies, cx).is_none() {
+                return;
             }
-            pass.planned.pop_front();
+            pass.cursor = next;
+            state.end_transition(cx);
         }
     }
 
@@ -130,7 +140,7 @@ impl Rewrite {
         let frees_log = !self.needs_snapshot
             && state.retained_from < progress.snapshot_start
             && log_bytes >= factor * state.live_bytes() + cx.settings.snapshot_bytes;
-        let small_chunks = state.lanes.small_chunks();
+        let small_chunks = state.lanes.small_chunks;
         self.small_chunks = self.small_chunks.min(small_chunks);
         // A merge reads the chunks once more, which is worth it only if their rows are numerous for what they hold.
         let has_many_rows = state.lanes.chunk_bytes() < cx.settings.append_bytes as u64
@@ -145,65 +155,56 @@ impl Rewrite {
                 0
             },
             is_draining,
-            cursor: Some(Cursor::Lanes(KeyHash::default(), 0)),
-            planned: VecDeque::new(),
+            cursor: Cursor::Lanes(KeyHash::default(), 0),
         })
     }
 }
 
 impl Pass {
-    /// Plans the items of one round of reads.
-    fn plan(&mut self, state: &mut State, cx: &ShareContext) {
-        let bytes_max = capacity_bytes(state, cx) / 32;
-        let mut bytes = 0;
-        while let Some(cursor) = self.cursor
-            && state.has_budget()
-            && bytes <= bytes_max
-            && self.planned.len() < PLANNED_MAX
-        {
-            state.spend_row(0);
-            if let Some(item) = self.visit(cursor, state, cx) {
-                bytes += item.bytes();
-                self.planned.push_back(item);
-            }
-        }
-    }
-
-    /// Advances the cursor past the next row, and returns its item if it must be rewritten.
-    fn visit(&mut self, cursor: Cursor, state: &State, cx: &ShareContext) -> Option<Item> {
-        match cursor {
+    /// What the next row from `cursor` needs, and the cursor after it.
+    fn visit(&self, cursor: Cursor, state: &State, cx: &ShareContext) -> Option<(Item, Cursor)> {
+        let (is_needed, item, next) = match cursor {
             Cursor::Lanes(key, offset) => {
-                self.cursor = Some(Cursor::Parked(0));
-                let ((key, first), _) = state.lanes.chunks_from((key, offset)).next()?;
+                let Some(((key, first), _)) = state.lanes.chunks_from((key, offset)).next() else {
+                    return Some((Item::Nothing, Cursor::Parked(0)));
+                };
                 let parts = self.mergeable(key, first, state, cx);
                 let last = parts.last().map_or(first, |(last, _)| *last);
-                self.cursor = Some(Cursor::Lanes(key, last + 1));
                 let is_old = parts.iter().any(|(_, chunk)| chunk.log_offset < self.below);
-                (is_old || parts.len() > 1).then_some(Item::Chunks(key, parts))
+                (
+                    is_old || parts.len() > 1,
+                    Item::Chunks(key, parts),
+                    Cursor::Lanes(key, last + 1),
+                )
             }
-            _ if self.below == 0 => {
-                self.cursor = None;
-                None
-            }
+            _ if self.below == 0 => return None,
             Cursor::Parked(offset) => {
-                self.cursor = Some(Cursor::DeadLetters(0));
-                let (offset, parked) = state.parked.rows_from(offset).next()?;
-                self.cursor = Some(Cursor::Parked(offset + 1));
-                let is_old = parked.reason.has_copy() && parked.copy.log_offset < self.below;
+                let Some((offset, row)) = state.parked.rows_from(offset).next() else {
+                    return Some((Item::Nothing, Cursor::DeadLetters(0)));
+                };
+                let is_old = row.reason.has_copy() && row.copy.log_offset < self.below;
                 // The messages of an opened chunk are about to be delivered from the buffers.
                 let is_next = self.is_draining
-                    && parked.reason == Reason::Waiting
-                    && !state.is_stopped(parked.key, offset);
-                (is_old && !is_next).then_some(Item::Parked(offset, parked.copy))
+                    && row.reason == Reason::Waiting
+                    && !state.is_stopped(row.key, offset);
+                (
+                    is_old && !is_next,
+                    Item::Parked(row),
+                    Cursor::Parked(offset + 1),
+                )
             }
             Cursor::DeadLetters(sequence) => {
-                self.cursor = None;
                 let (&sequence, &(_, copy)) =
                     state.dead_letters.pending.range(sequence..).next()?;
-                self.cursor = Some(Cursor::DeadLetters(sequence + 1));
-                (copy.log_offset < self.below).then_some(Item::DeadLetter(sequence, copy))
+                let item = Item::DeadLetter(sequence, copy);
+                (
+                    copy.log_offset < self.below,
+                    item,
+                    Cursor::DeadLetters(sequence + 1),
+                )
             }
-        }
+        };
+        Some((if is_needed { item } else { Item::Nothing }, next))
     }
 
     /// The old or small chunks of `key` from the offset `first` that fit into one.
@@ -230,101 +231,37 @@ impl Pass {
 }
 
 impl Item {
-    fn bytes(&self) -> usize {
-        match self {
-            Self::Chunks(_, parts) => parts.iter().map(|(_, chunk)| chunk.bytes as usize).sum(),
-            Self::Parked(_, copy) | Self::DeadLetter(_, copy) => copy.bytes,
-        }
-    }
-
-    fn is_current(&self, state: &State) -> bool {
-        match self {
-            Self::Chunks(key, parts) => parts
-                .iter()
-                .all(|(first, chunk)| state.lanes.chunk(*key, *first) == Some(*chunk)),
-            Self::Parked(offset, copy) => {
-                state.parked.get(*offset).map(|parked| parked.copy) == Some(*copy)
-            }
-            Self::DeadLetter(sequence, copy) => state.dead_letters.get(*sequence) == Some(*copy),
-        }
-    }
-
-    fn is_loaded(&self, copies: &Copies) -> bool {
-        match self {
-            Self::Chunks(_, parts) => parts.iter().all(|(_, chunk)| copies.has_chunk(chunk)),
-            Self::Parked(_, copy) | Self::DeadLetter(_, copy) => copies.get(*copy).is_some(),
-        }
-    }
-
-    fn write(&self, state: &mut State, copies: &mut Copies, cx: &mut ShareContext) {
-        state.spend_row(self.bytes());
+    /// Returns `None` if the copies must be read first.
+    fn write(self, state: &mut State, copies: &mut Copies, cx: &mut ShareContext) -> Option<()> {
         match self {
             Self::Chunks(key, parts) => {
+                parts
+                    .iter()
+                    .all(|(_, chunk)| copies.has_chunk(chunk))
+                    .then_some(())?;
                 let old = parts.iter().flat_map(|(_, chunk)| chunk.copies());
                 let mut messages = Vec::from_iter(old.filter_map(|copy| copies.take(copy)));
                 messages.sort_unstable_by_key(|message| message.offset);
-                state.begin_chunk(self.bytes(), cx);
                 let replaced = messages.first().map(|message| message.offset.0);
-                state.write_chunk(*key, messages);
+                state.begin_chunk(&messages, cx);
+                state.write_chunk(key, messages);
                 for (first, _) in parts.iter().filter(|(first, _)| Some(*first) != replaced) {
-                    state.write(Entry::Chunk(*key, *first, None));
+                    state.write(Entry::Chunk(key, *first, None));
                 }
             }
-            Self::Parked(offset, copy) => {
-                // The buffers can have the content of an oversized message in place of its copy.
-                let is_copy = copies
-                    .get(*copy)
-                    .is_some_and(|message| message.bytes() <= COPY_BYTES_MAX);
-                if let Some(row) = state.parked.get(*offset)
-                    && is_copy
-                    && let Some(message) = copies.take(*copy)
-                {
-                    state.write(Entry::Parked(row.key, row.reason, row.due_ms, message));
-                }
+            // The buffers can have the content of an oversized message in place of its copy.
+            Self::Parked(row) if copies.get(row.copy)?.bytes() <= COPY_BYTES_MAX => {
+                let message = copies.take(row.copy)?;
+                state.spend(row.copy.bytes);
+                state.write(Entry::Parked(row.key, row.reason, row.due_ms, message));
             }
             Self::DeadLetter(sequence, copy) => {
-                if let Some(message) = copies.take(*copy) {
-                    state.write(Entry::DeadLetter(*sequence, message));
-                }
+                state.write(Entry::DeadLetter(sequence, copies.take(copy)?));
+                state.spend(copy.bytes);
             }
+            Self::Parked(_) | Self::Nothing => {}
         }
-        state.end_transition(cx);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ids::Offset;
-    use crate::share::Message;
-
-    #[test]
-    fn copy_of_a_finished_message_is_not_read() {
-        let mut state = State::default();
-        let mut planned = VecDeque::new();
-        for offset in 0..3 {
-            let message = Message {
-                offset: Offset(offset),
-                ..Message::default()
-            };
-            let log_offset = 100 + offset;
-            planned.push_back(Item::Parked(offset, CopyRef::new(log_offset, &message)));
-            let entry = Entry::Parked(KeyHash(7 + offset), Reason::Waiting, 0, message);
-            state.replay(log_offset, entry);
-        }
-        let rewrite = Rewrite {
-            pass: Some(Pass {
-                below: 103,
-                is_draining: false,
-                cursor: None,
-                planned,
-            }),
-            ..Rewrite::default()
-        };
-        state.replay(103, Entry::Unparked(1));
-        let mut copies = Vec::new();
-        rewrite.add_needs(&mut copies, &mut Vec::new(), &state);
-        let log_offsets = Vec::from_iter(copies.iter().map(|copy| copy.log_offset));
-        assert_eq!(log_offsets, [100, 102]);
+        state.spend_row(0);
+        Some(())
     }
 }

@@ -21,8 +21,7 @@ use corelog_batch::headers;
 
 use crate::limits::COPY_BYTES_MAX;
 use crate::mutations::{Rule, holds};
-use crate::share::source::buffers::capacity_bytes;
-use crate::share::source::cache::{Lookup, SourceCache};
+use crate::share::source::{Lookup, SourceCache, capacity_bytes};
 use crate::share::state::State;
 use crate::share::tables::entry::{Entry, KeyHash, Reason};
 use crate::share::tables::parked::TOMBSTONE_DUE_MS;
@@ -154,7 +153,7 @@ impl Spill {
         if self.sweep.is_none() {
             self.start_if_due(oldest, is_full, state, source, cx);
         }
-        let pending = state.window.counts().queued;
+        let pending = state.window.counts.queued;
         state.begin_work(cx);
 
         while let Some(sweep) = &mut self.sweep
@@ -169,7 +168,7 @@ impl Spill {
             }
             state.has_more_work = true;
         }
-        if state.window.counts().queued < pending {
+        if state.window.counts.queued < pending {
             self.futile_at = None;
         }
     }
@@ -203,7 +202,7 @@ impl Spill {
         if !is_due || !(makes_room || state.has_stopped_messages() || oldest < source.log_start) {
             return;
         }
-        let pending = state.window.counts().queued;
+        let pending = state.window.counts.queued;
         let are_few = pending <= FEW_MESSAGES.max(frontier.saturating_sub(oldest) / SPARSE_RATIO);
         let is_overdue =
             has_idle_workers && ((are_few && is_lasting) || self.obstructed_ms(cx) >= PATIENCE_MS);
@@ -312,6 +311,7 @@ fn move_queue(
     if let Some((reason, due_ms)) = own_row(&first, cx) {
         state.write(Entry::Parked(key, reason, due_ms, first));
         state.write_removal(offset);
+        state.spend(bytes);
     } else {
         let bytes_max = chunk_bytes_max(offset, state, source, cx);
         let mut messages = Vec::from([first]);
@@ -326,11 +326,11 @@ fn move_queue(
             }
         }
         let offsets = messages.iter().map(|message| message.offset.0).collect();
-        state.begin_chunk(bytes, cx);
+        state.begin_chunk(&messages, cx);
         state.write_chunk(key, messages);
         state.write(Entry::Removed(offsets));
     }
-    state.spend(bytes);
+
     state.end_transition(cx);
 }
 

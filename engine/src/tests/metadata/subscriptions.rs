@@ -198,7 +198,7 @@ fn retry_topics_follow_their_source_in_one_record() {
         assert!(retries.iter().all(|retry| cores(*retry) == cores(orders)));
     }
     let settings = &shop.image.topic(retries[0]).unwrap().settings;
-    assert_eq!(settings.integer(Setting::MinInsyncReplicas), 2);
+    assert_eq!(settings.min_insync_replicas(), 2);
     assert!(settings.retention_ms.is_none() && settings.compression().is_none());
     let logs = BTreeSet::from_iter(
         shop.image

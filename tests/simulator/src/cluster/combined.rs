@@ -164,7 +164,7 @@ pub(super) fn random_storage(
         ["-1", "-1"]
     };
     let flag = |is_set| if is_set { "true" } else { "false" };
-    let configs = [
+    let mut configs = vec![
         ("remote.storage.enable", flag(is_tiered)),
         ("remote.log.copy.disable", flag(!copies)),
         ("remote.log.delete.on.disable", "true"),
@@ -172,11 +172,14 @@ pub(super) fn random_storage(
         ("local.retention.ms", local_ms),
         ("retention.bytes", bytes),
         ("retention.ms", ms),
-        ("corelog.retention.wait", flag(ms == "10000")),
         ("delete.retention.ms", rng.pick(&["0", "200", "2000"])),
         ("min.cleanable.dirty.ratio", rng.pick(&["0.01", "0.5"])),
         ("min.compaction.lag.ms", rng.pick(&["0", "0", "500"])),
     ];
+    // The first feature level does not have this setting.
+    if has_retention {
+        configs.push(("corelog.retention.wait", flag(ms == "10000")));
+    }
     TopicSettings {
         segment_bytes: rng.pick(&[1 << 10, 2 << 10, 2 << 10, 8 << 10]),
         segment_ms: rng.pick(&[1_000, 3_600_000]),

@@ -4,7 +4,7 @@ use corelog_engine::controller;
 use corelog_engine::ids::TopicId;
 use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::metadata::{
-    GroupConfig, GroupConfigChange, GroupSetting, GroupType, Image, Setting, SettingDescription,
+    GroupConfig, GroupConfigChange, GroupSetting, GroupType, Image, SettingDescription,
 };
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
@@ -55,9 +55,9 @@ impl GroupSettings<'_> {
         let of_topic = || {
             self.service
                 .shard
-                .image(|image| Some(image.topic(source)?.settings.integer(Setting::LeaseMaxMs)))
+                .image(|image| Some(image.topic(source)?.settings.lease_max_ms()))
         };
-        self.with_config(group, |config| config.explicit(GroupSetting::LeaseMaxMs))
+        self.with_config(group, |config| config.lease_max_ms())
             .or_else(of_topic)
             .and_then(|limit_ms| u32::try_from(limit_ms).ok())
             .map_or(lease_ms, |limit_ms| limit_ms.min(lease_ms))

@@ -210,9 +210,10 @@ impl DeliveryPlan {
             cancel_one_in: u64::from(features.has(Feature::Delays)) * rng.pick(&[0, 5]),
             reset_one_in: u64::from(features.has(Feature::Resets)) * rng.pick(&[10, 30]),
             deletion_one_in: rng.pick(&[0, 0, 0, 20]),
-            // The first level has other defaults for transactions.
-            upgrade_one_in: u64::from(!features.has(Feature::Transactions))
-                * rng.pick(&[0, 0, 100, 400]),
+            // The first level has other defaults for transactions and retention.
+            upgrade_one_in: u64::from(
+                !features.has_any(&[Feature::Transactions, Feature::Retention]),
+            ) * rng.pick(&[0, 100, 400]),
         }
     }
 }

@@ -627,7 +627,7 @@ fn deletion_behind_retry(world: &mut World, variant: u64) -> CheckResult {
     let expired = queue.expired(world)?;
     let details = || format!("{delivered:?} are delivered, and {expired} are counted as lost");
     if is_purged {
-        return ensure(delivered == [0, 5] && expired == 4, PURGES, details);
+        return ensure(delivered == [5] && expired == 5, PURGES, details);
     }
     if !is_full {
         return ensure(
