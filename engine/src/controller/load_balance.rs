@@ -237,7 +237,7 @@ fn core_move<'a>(
     let required = settings.min_insync_replicas().max(2);
     let replicas = &partition.replicas;
     let are_all_up = replicas.iter().all(|replica| view.is_live(replica.broker));
-    if partition.leader == broker || !are_all_up || replicas.len() as i64 <= required {
+    if partition.leader == broker || !are_all_up || replicas.len() <= required {
         return None;
     }
     let replica = partition.replica_on(broker)?;

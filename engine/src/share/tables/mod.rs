@@ -189,6 +189,15 @@ impl Tables {
         }
     }
 
+    /// Keeps the snapshot in progress from truncating the copy at `log_offset`.
+    fn retain(&mut self, log_offset: u64) {
+        if let Some(floor) = &mut self.snapshot_floor
+            && holds(Rule::LiveCopyRetained)
+        {
+            *floor = log_offset.min(*floor);
+        }
+    }
+
     fn put_row(&mut self, offset: u64, row: Row, phase: &Phase) {
         if self
             .window
