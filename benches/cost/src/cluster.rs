@@ -250,7 +250,7 @@ impl Cluster {
     }
 
     /// The publish of a batch, whose keys count as those of `partition`.
-    pub fn publish_request(&self, partition: u32, mut batch: BatchBuilder) -> Request {
+    pub fn publish_request(&self, partition: u32, batch: BatchBuilder) -> Request {
         let topic = self.image.topic_named(DEFAULT_TENANT, TOPIC).unwrap();
         Request::Publish(Publish {
             partition: PartitionId {

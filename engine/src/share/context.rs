@@ -6,8 +6,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::{RetryPolicy, ShareAction, ShareResponse, Subscription, WorkerId};
-use crate::ids::{Offset, PartitionId};
-use crate::metadata::Image;
+use crate::ids::{Offset, PartitionId, PartitionIndex};
+use crate::metadata::{Image, Topic};
 use crate::partition::operation::{
     Fetch, FetchPartition, FetchedPartition, PartitionDescription, Publish,
 };
@@ -25,7 +25,9 @@ pub struct ShareContext<'a> {
     pub settings: &'a ShareSettings,
     /// The cluster metadata.
     pub image: &'a Image,
-    /// The subscription that owns the retry log.
+    /// The retry log.
+    pub log: PartitionId,
+    /// The subscription that owns it.
     pub subscription: &'a Subscription,
     /// Its current policy.
     pub policy: &'a RetryPolicy,
@@ -51,25 +53,47 @@ pub struct ShareContext<'a> {
     pub effects: &'a mut Vec<ShareEffect>,
 }
 
-impl ShareContext<'_> {
-    pub(super) fn is_source_compacted(&self) -> bool {
-        let source = self.image.topic(self.subscription.source);
-        source.is_some_and(|topic| topic.settings.is_compacted())
+impl<'a> ShareContext<'a> {
+    /// The partition whose messages the retry log delivers.
+    pub(super) fn source(&self) -> PartitionId {
+        let topic = self.subscription.source;
+        PartitionId { topic, ..self.log }
     }
 
-    /// A lower bound for the numbers that a retry log issues. After an accepted data loss in that log,
+    pub(super) fn source_topic(&self) -> Option<&'a Topic> {
+        self.image.topic(self.subscription.source)
+    }
+
+    pub(super) fn is_source_compacted(&self) -> bool {
+        self.source_topic()
+            .is_some_and(|topic| topic.settings.is_compacted())
+    }
+
+    pub(super) fn call(&mut self, token: CallToken, target: PartitionId, request: ShareCall) {
+        self.effects.push(ShareEffect::Call(token, target, request));
+    }
+
+    /// Sends a request to another retry log of the subscription.
+    pub(super) fn ask(&mut self, token: CallToken, partition: PartitionIndex, action: ShareAction) {
+        let topic = self.log.topic;
+        self.call(
+            token,
+            PartitionId { topic, partition },
+            ShareCall::Share(action),
+        );
+    }
+
+    /// A lower bound for the numbers that the retry log issues. After an accepted data loss in that log,
     /// it exceeds the lost numbers, which receipts and dead letters still carry.
-    pub(super) fn sequence_floor(&self, log: PartitionId) -> u64 {
-        let loss_epoch = self
-            .image
-            .partition(log)
-            .and_then(|partition| partition.loss_epoch);
+    pub(super) fn sequence_floor(&self) -> u64 {
+        let log = self.image.partition(self.log);
+        let loss_epoch = log.and_then(|log| log.loss_epoch);
         loss_epoch.map_or(0, |epoch| u64::from(epoch.get()) << 32)
     }
 }
 
 /// Correlates a call with its response. Chosen by the share partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CallToken(pub u64);
 
 /// A request of a share partition to the leader of a partition.
@@ -130,12 +154,11 @@ pub enum CallResponse {
     Share(Box<ShareResponse>),
 }
 
-impl CallResponse {
-    pub(super) fn into_share(self) -> Option<ShareResponse> {
-        match self {
-            Self::Share(response) => Some(*response),
-            _ => None,
-        }
+/// The response of another retry log, unless the call has failed.
+pub(super) fn share_response(result: CallResult) -> Option<ShareResponse> {
+    match result {
+        Ok(CallResponse::Share(response)) => Some(*response),
+        _ => None,
     }
 }
 

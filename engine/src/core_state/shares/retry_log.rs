@@ -133,6 +133,7 @@ impl RetryLog {
             now,
             settings: &self.settings,
             image,
+            log: self.id,
             subscription: image.subscription(self.id.topic)?,
             policy: self.policy.as_ref()?,
             memory_bytes_max: self.memory_bytes_max,

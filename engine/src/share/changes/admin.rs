@@ -2,14 +2,13 @@
 
 use alloc::vec::Vec;
 
-use crate::share::tables::Tables;
-
-use super::draining::Draining;
+use super::draining::{Draining, has_moved};
 use crate::ids::Offset;
 use crate::limits::COPY_BYTES_MAX;
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::state::State;
+use crate::share::tables::Tables;
 use crate::share::tables::entry::{Entry, KeyHash, Reason, listed_key};
 use crate::share::waiting::delays::is_delayed_head;
 use crate::share::{
@@ -183,7 +182,7 @@ pub fn skip(
     // Otherwise, a delayed message is skipped only if it has successors here, or may have some in an added partition.
     // An unchecked key may have an earlier message in a source, which is the one to skip.
     let delayed = state.parked.first_of(hash).filter(|first| {
-        let may_block = state.parked.has_failure(*first) || draining.has_moved(key, cx);
+        let may_block = state.parked.has_failure(*first) || has_moved(key, cx);
         may_block && is_delayed_head(*first, state, cx.now.wall.0) && !draining.has_unchecked_keys()
     });
     let offset = failed_head(state, hash).or(delayed);
@@ -308,13 +307,7 @@ pub fn is_paused(offset: u64, state: &State) -> bool {
 }
 
 /// Whether the message is finished, and a redrive may deliver it again.
-pub fn may_add(
-    offset: u64,
-    key: Option<&[u8]>,
-    draining: &Draining,
-    state: &State,
-    cx: &ShareContext,
-) -> bool {
+fn may_add(offset: u64, key: Option<&[u8]>, state: &State, cx: &ShareContext) -> bool {
     if state.has_row(offset) {
         return false;
     }
@@ -332,8 +325,7 @@ pub fn may_add(
                 .get(hash)
                 .is_some_and(|lane| lane.first <= offset);
             // The new partition of the key would lease its messages at the same time.
-            let has_moved =
-                key.is_some() && draining.has_moved(key, cx) && holds(Rule::MovedKeyNotRedriven);
+            let has_moved = key.is_some() && has_moved(key, cx) && holds(Rule::MovedKeyNotRedriven);
             !is_waiting && !has_moved
         }
         SubscriptionKind::Shadow => true,
@@ -341,17 +333,10 @@ pub fn may_add(
     }
 }
 
-/// Applies the rules of [`redrive`] without changing anything.
-pub fn find_redrivable(
-    candidates: &[RedriveCandidate],
-    draining: &Draining,
-    state: &State,
-    cx: &ShareContext,
-) -> Vec<bool> {
-    let is_redrivable = |RedriveCandidate { offset, key }: &RedriveCandidate| {
-        is_paused(offset.0, state) || may_add(offset.0, key.as_deref(), draining, state, cx)
-    };
-    candidates.iter().map(is_redrivable).collect()
+/// Whether a redrive would deliver the message again.
+pub fn is_redrivable(message: &RedriveCandidate, state: &State, cx: &ShareContext) -> bool {
+    let RedriveCandidate { offset, key } = message;
+    is_paused(offset.0, state) || may_add(offset.0, key.as_deref(), state, cx)
 }
 
 /// Parks one corrected dead letter, and returns whether the rules of [`redrive`] allow that.
@@ -364,7 +349,7 @@ pub fn redrive_corrected(
         mut message,
     }: Correction,
     redrives: &mut Redrives,
-    draining: &Draining,
+
     state: &mut State,
     cx: &ShareContext,
 ) -> Result<bool, Rejection> {
@@ -372,7 +357,7 @@ pub fn redrive_corrected(
     if message.bytes() > COPY_BYTES_MAX || cx.subscription.kind != SubscriptionKind::Share {
         return Err(Rejection::InvalidRequest);
     }
-    let is_added = may_add(offset, message.key.as_deref(), draining, state, cx);
+    let is_added = may_add(offset, message.key.as_deref(), state, cx);
     if !is_added && !is_paused(offset, state) {
         return Ok(false);
     }
@@ -399,12 +384,7 @@ fn park_redriven(message: Message, state: &mut State, cx: &ShareContext) {
 }
 
 /// Parks the due messages of running redrives.
-pub fn redrive(
-    redrives: &mut Redrives,
-    draining: &Draining,
-    state: &mut State,
-    cx: &mut ShareContext,
-) {
+pub fn redrive(redrives: &mut Redrives, state: &mut State, cx: &mut ShareContext) {
     state.begin_work(cx);
     while state.has_budget()
         && !state.progress.is_purging
@@ -414,7 +394,7 @@ pub fn redrive(
     {
         let offset = message.offset.0;
         let resumes_key = is_paused(offset, state);
-        let is_added = may_add(offset, message.key.as_deref(), draining, state, cx);
+        let is_added = may_add(offset, message.key.as_deref(), state, cx);
         // A state that is full of paused keys still takes one message at a time, because later
         // messages of the redrive may resume those keys.
         let in_progress = state.parked.count(Reason::Redriven) + state.parked.count(Reason::Retry);

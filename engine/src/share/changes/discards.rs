@@ -2,8 +2,7 @@
 
 use alloc::vec::Vec;
 
-use super::admin::{is_paused, may_add};
-use super::draining::Draining;
+use super::admin::{is_paused, is_redrivable};
 use crate::share::state::State;
 use crate::share::tables::entry::Entry;
 use crate::share::{DeadLetterRef, DeadLetterState, Redrives, ShareContext, SubscriptionKind};
@@ -11,7 +10,7 @@ use crate::share::{DeadLetterRef, DeadLetterState, Redrives, ShareContext, Subsc
 pub fn describe(
     dead_letter: &DeadLetterRef,
     redrives: &Redrives,
-    draining: &Draining,
+
     state: &State,
     cx: &ShareContext,
 ) -> DeadLetterState {
@@ -19,10 +18,9 @@ pub fn describe(
         return closed;
     }
     let offset = dead_letter.message.offset.0;
-    let key = dead_letter.message.key.as_deref();
+
     if cx.subscription.kind == SubscriptionKind::Consumer
-        || is_paused(offset, state)
-        || may_add(offset, key, draining, state, cx)
+        || is_redrivable(&dead_letter.message, state, cx)
     {
         return DeadLetterState::Waiting;
     }
@@ -42,12 +40,12 @@ pub fn describe(
 pub fn discard(
     dead_letters: &[DeadLetterRef],
     redrives: &mut Redrives,
-    draining: &Draining,
+
     state: &mut State,
     cx: &mut ShareContext,
 ) -> Vec<Option<DeadLetterState>> {
     let discard = |dead_letter: &DeadLetterRef| {
-        let previous = describe(dead_letter, redrives, draining, state, cx);
+        let previous = describe(dead_letter, redrives, state, cx);
         if !previous.is_open() {
             return Some(previous);
         }

@@ -3,7 +3,7 @@
 //! The *sources* are all partitions that had its keys, also those of earlier cutovers. In each *round*, the leader asks their
 //! retry logs which keys have unfinished messages below the cutover offsets. A source with few such keys lists them all.
 //! Otherwise it answers only for the keys in the query, which are the next keys at the frontier and a page of the held keys.
-//! A message of an unfinished key makes it a *held key* , until a later round finds it finished.
+//! A message of an unfinished key makes it a *held key*, until a later round finds it finished.
 //!
 //! The whole partition waits for its sources instead under `corelog.order=partition`. The keys that it has admitted before
 //! a reset of a source are *unchecked*. Rounds ask for them page by page, and hold those that are unfinished.
@@ -20,16 +20,16 @@ use alloc::vec::Vec;
 
 use minicbor::bytes::ByteVec;
 
-use crate::share::tables::entry::{Entry, KeyHash, listed_key};
-
-use crate::ids::{Offset, PartitionId, PartitionIndex};
+use crate::ids::{Offset, PartitionIndex};
 use crate::metadata::placement::KeyRule;
 use crate::mutations::{Rule, holds};
+use crate::share::context::share_response;
 use crate::share::source::{Lookup, SourceCache};
 use crate::share::state::State;
+use crate::share::tables::entry::{Entry, KeyHash, listed_key};
 use crate::share::{
-    CallResult, CallToken, Contract, KeyQuery, PausedKey, ShareAction, ShareCall, ShareContext,
-    ShareEffect, ShareResponse, SourcePosition, SubscriptionKind, UnfinishedKeys,
+    CallResult, CallToken, Contract, KeyQuery, PausedKey, ShareAction, ShareContext, ShareResponse,
+    SourcePosition, SubscriptionKind, UnfinishedKeys,
 };
 use crate::time::Monotonic;
 
@@ -84,9 +84,8 @@ struct Round {
     is_outdated: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Draining {
-    log: PartitionId,
     /// The sources that are not drained, oldest first, or `None` until their cutover offsets are known.
     sources: Option<Vec<SourcePosition>>,
     findings: Option<Findings>,
@@ -107,25 +106,10 @@ pub struct Draining {
 impl Draining {
     pub const TOKEN: CallToken = CallToken(u64::MAX - 2);
 
-    pub fn new(log: PartitionId) -> Self {
-        Self {
-            log,
-            sources: None,
-            findings: None,
-            round: None,
-            last_round: Monotonic(0),
-            held: (0, Monotonic(0)),
-            next_page: None,
-            checked_through: None,
-            is_frontier_waiting: false,
-            obstacle: None,
-        }
-    }
-
     /// Finds the sources, and chooses how to wait for them. Must precede admission.
     pub fn prepare(&mut self, state: &mut State, cx: &ShareContext) {
         if self.sources.is_none() {
-            self.sources = find_sources(self.log.partition, cx);
+            self.sources = find_sources(cx);
         }
         let checked_through = self.checked_through.take().unwrap_or(KeyHash::UNORDERED);
         if !self.allows_leases(state)
@@ -142,23 +126,6 @@ impl Draining {
 
     pub fn has_unchecked_keys(&self) -> bool {
         self.checked_through.is_some()
-    }
-
-    /// Whether a cutover may have moved `key` out of this partition, or any key if it is `None`. Every candidate partitioner
-    /// counts, because a later publish can narrow the candidates to any of them.
-    pub fn has_moved(&self, key: Option<&[u8]>, cx: &ShareContext) -> bool {
-        let topic = cx.image.topic(cx.subscription.source);
-        let grown = topic.filter(|topic| topic.slot_map.is_some());
-        let Some(routing) = grown.and_then(|topic| topic.key_routing()) else {
-            return false;
-        };
-        let own = self.log.partition.get();
-        key.is_none_or(|key| match routing.rule {
-            KeyRule::Hashes { candidates, .. } => candidates
-                .iter()
-                .any(|hash| hash.of(key) % routing.table.partitions() != own),
-            KeyRule::Table | KeyRule::Unchecked => routing.table.partition_of(key) != own,
-        })
     }
 
     /// Whether no source has an unfinished message that precedes this partition.
@@ -275,18 +242,12 @@ impl Draining {
                 below: source.offset,
                 keys: round.findings.asked.iter().map(|key| key.0).collect(),
                 listed_max: cx.settings.handover_keys_max.saturating_sub(listed),
-                added: self.log.partition,
+                added: cx.log.partition,
             })
         } else {
-            ShareAction::IsDrained(source.offset, self.log.partition)
+            ShareAction::IsDrained(source.offset, cx.log.partition)
         };
-        let target = PartitionId {
-            partition: source.partition,
-            ..self.log
-        };
-        let request = ShareCall::Share(action);
-        cx.effects
-            .push(ShareEffect::Call(Self::TOKEN, target, request));
+        cx.ask(Self::TOKEN, source.partition, action);
         self.round = Some(round);
     }
 
@@ -343,14 +304,10 @@ impl Draining {
 
     /// Checks the sources again, because their offsets may have been reset too.
     pub fn reset(&mut self) {
-        let round = self.round.take().map(|round| Round {
-            is_outdated: true,
-            ..round
-        });
-        *self = Self {
-            round,
-            ..Self::new(self.log)
-        };
+        self.round = core::mem::take(self).round;
+        if let Some(round) = &mut self.round {
+            round.is_outdated = true;
+        }
     }
 
     /// Whether new messages wait for a round, whatever their keys.
@@ -420,8 +377,8 @@ fn held_key(
     }
 }
 
-/// The partitions that had keys of `partition`, with their latest cutover offsets. Returns `None` if an offset is not recorded yet.
-fn find_sources(partition: PartitionIndex, cx: &ShareContext) -> Option<Vec<SourcePosition>> {
+/// The partitions that had keys of this one, with their latest cutover offsets. Returns `None` if an offset is not recorded yet.
+fn find_sources(cx: &ShareContext) -> Option<Vec<SourcePosition>> {
     // Other kinds deliver only redriven messages, and never read the sources. Versions ascend without a wait.
     let is_ordered =
         cx.subscription.kind == SubscriptionKind::Share && cx.policy.contract.is_ordered();
@@ -432,7 +389,7 @@ fn find_sources(partition: PartitionIndex, cx: &ShareContext) -> Option<Vec<Sour
         return Some(Vec::new());
     };
     let mut offsets: BTreeMap<u32, Offset> = BTreeMap::new();
-    let mut unvisited = BTreeSet::from([partition.get()]);
+    let mut unvisited = BTreeSet::from([cx.log.partition.get()]);
     // A source has a lower index than its new partitions, so each partition is visited once.
     while let Some(added) = unvisited.pop_last() {
         // Retention lowers a cutover offset to 0, but the retry log of the source may still have copies of the deleted
@@ -477,7 +434,7 @@ fn upcoming_keys(state: &State, source: &SourceCache, cx: &ShareContext) -> BTre
 
 /// Returns `None` if the response does not allow the round to continue.
 fn reported_keys(result: CallResult) -> Option<UnfinishedKeys> {
-    match result.ok()?.into_share()? {
+    match share_response(result)? {
         ShareResponse::FindUnfinished(keys) => keys,
         ShareResponse::IsDrained(true) => Some(UnfinishedKeys {
             keys: BTreeMap::new(),
@@ -504,7 +461,7 @@ fn update_held_key(key: KeyHash, findings: &Findings, state: &mut State) {
 
 /// Whether this broker's metadata has the cutover that added a partition (invariant 2).
 pub fn is_known(added: PartitionIndex, cx: &ShareContext) -> bool {
-    let source = cx.image.topic(cx.subscription.source);
+    let source = cx.source_topic();
     source.is_some_and(|topic| topic.partition(added).is_some())
 }
 
@@ -548,5 +505,21 @@ pub fn find_unfinished(
     Some(UnfinishedKeys {
         keys: keys.collect(),
         is_complete,
+    })
+}
+
+/// Whether a cutover may have moved `key` out of this partition, or any key if it is `None`. Every candidate partitioner
+/// counts, because a later publish can narrow the candidates to any of them.
+pub fn has_moved(key: Option<&[u8]>, cx: &ShareContext) -> bool {
+    let grown = cx.source_topic().filter(|topic| topic.slot_map.is_some());
+    let Some(routing) = grown.and_then(|topic| topic.key_routing()) else {
+        return false;
+    };
+    let own = cx.log.partition.get();
+    key.is_none_or(|key| match routing.rule {
+        KeyRule::Hashes { candidates, .. } => candidates
+            .iter()
+            .any(|hash| hash.of(key) % routing.table.partitions() != own),
+        KeyRule::Table | KeyRule::Unchecked => routing.table.partition_of(key) != own,
     })
 }

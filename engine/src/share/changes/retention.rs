@@ -7,18 +7,15 @@
 
 use core::ops::Range;
 
-use crate::share::tables::entry::{Entry, Gap, KeyHash, ParkedMessage, Reason};
-
-use crate::share::source::{Lookup, SourceCache};
-use crate::share::state::State;
-
 use crate::ids::Offset;
 use crate::mutations::{Rule, holds};
+use crate::share::source::{Lookup, SourceCache};
+use crate::share::state::State;
+use crate::share::tables::entry::{Entry, Gap, KeyHash, ParkedMessage, Reason};
 use crate::share::{PausedKey, ShareContext, SubscriptionKind};
 
 pub fn expire(state: &mut State, source: &SourceCache, cx: &mut ShareContext) {
     state.begin_work(cx);
-
     while state.has_budget() {
         let window = &state.window;
         let ready = window.ready().next().map(|(offset, _)| offset);
@@ -86,7 +83,7 @@ pub fn give_up(
 /// Whether the deletion of the message at `offset` breaks an order.
 fn is_gap(offset: u64, state: &State, cx: &ShareContext) -> bool {
     // The log start of a topic that is only compacted passes nothing but superseded records.
-    let source = cx.image.topic(cx.subscription.source);
+    let source = cx.source_topic();
     cx.policy.contract.is_ordered()
         && offset >= state.progress.purged_below
         && source.is_some_and(|topic| topic.settings.allows_record_deletion())

@@ -83,8 +83,9 @@ pub struct OutboxEntry {
     pub completed: u32,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum Phase {
+    #[default]
     Idle,
     /// The batch waits for its intent to be appended.
     Encoded(PartitionId, Bytes, Option<KeyCheck>),
@@ -95,9 +96,8 @@ enum Phase {
 
 /// The dead-letter producer of one retry log. The caller logs the returned entries, which are already
 /// applied.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Outbox {
-    log: PartitionId,
     /// A replay or a snapshot sets it.
     pub state: OutboxState,
     phase: Phase,
@@ -117,16 +117,6 @@ impl Outbox {
             let limit = topic.settings.retention().ms;
             limit.is_none_or(|limit_ms| age_ms <= limit_ms)
         })
-    }
-
-    /// Creates the outbox of an empty retry log.
-    pub fn new(log: PartitionId) -> Self {
-        Self {
-            log,
-            state: OutboxState::default(),
-            phase: Phase::Idle,
-            consecutive_failures: 0,
-        }
     }
 
     /// How many dead letters [`Self::submit`] accepts now. Call it only if the queue is not empty,
@@ -166,7 +156,12 @@ impl Outbox {
             let topic = configured_topic(cx)?;
             let bytes_max = OUTBOX_BATCH_BYTES.min(topic.settings.max_message_bytes as usize);
             let routing = checked_routing(topic, cx);
-            let place = |message: &Message| self.partition_of(message, topic, routing.as_ref());
+            // Invariant 3.
+            let place = |message: &Message| match routing.as_ref().zip(message.key.as_deref()) {
+                Some((routing, key)) => PartitionIndex(routing.table.partition_of(key)),
+                None if topic.partition(cx.log.partition).is_some() => cx.log.partition,
+                None => PartitionIndex::ZERO,
+            };
             messages = messages
                 .chunk_by(|first, second| place(first) == place(second))
                 .next()?;
@@ -203,8 +198,7 @@ impl Outbox {
                 serial: None,
                 key_check: *key_check,
             });
-            cx.effects
-                .push(ShareEffect::Call(Self::TOKEN, *partition, publish));
+            cx.call(Self::TOKEN, *partition, publish);
             self.phase = Phase::Publishing(batch.len());
         }
     }
@@ -277,23 +271,9 @@ impl Outbox {
                 .is_some_and(|target| cx.image.partition(target).is_some())
     }
 
-    /// The partition for a dead letter (invariant 3).
-    fn partition_of(
-        &self,
-        message: &Message,
-        topic: &Topic,
-        routing: Option<&KeyRouting>,
-    ) -> PartitionIndex {
-        match routing.zip(message.key.as_deref()) {
-            Some((routing, key)) => PartitionIndex(routing.table.partition_of(key)),
-            None if topic.partition(self.log.partition).is_some() => self.log.partition,
-            None => PartitionIndex::ZERO,
-        }
-    }
-
     /// The state for a new intent to `target`.
     fn state_for(&self, target: PartitionId, cx: &ShareContext) -> OutboxState {
-        let floor = cx.sequence_floor(self.log);
+        let floor = cx.sequence_floor();
         let previous = if self.state.generation >= floor {
             self.state.target
         } else {
@@ -330,16 +310,13 @@ impl Outbox {
         cx: &ShareContext,
     ) -> Option<(Bytes, u32)> {
         let subscription = cx.subscription;
-        let source = cx.image.topic(subscription.source)?;
+        let source = cx.source_topic()?;
         let hasher = SipHasher24::new_with_keys(subscription.secret.0, subscription.secret.1);
-        let hash = hasher.hash(&encode(&("outbox", self.log, state.generation), 0));
+        let hash = hasher.hash(&encode(&("outbox", cx.log, state.generation), 0));
         let build = |messages: &[Message], batch_bytes_max, omits_content| {
             let encoder = Encoder {
                 subscription,
-                source: PartitionId {
-                    topic: source.id,
-                    ..self.log
-                },
+                source: cx.source(),
                 source_name: &source.name,
                 omits_content,
             };
@@ -401,7 +378,7 @@ fn checked_routing(topic: &Topic, cx: &ShareContext) -> Option<KeyRouting> {
 /// The dead-letter topic, if it exists. Dead letters in the source topic would fail again without end, and
 /// compaction would remove all but one per key.
 fn configured_topic<'a>(cx: &ShareContext<'a>) -> Option<&'a Topic> {
-    let source = cx.image.topic(cx.subscription.source)?;
+    let source = cx.source_topic()?;
     let topic = cx
         .image
         .topic_named(&source.tenant, &cx.policy.dead_letter_topic)?;

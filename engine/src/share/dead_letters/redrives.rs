@@ -7,7 +7,6 @@
 //! 3. At most one read is in flight, and each running redrive buffers the result of at most one read.
 
 use alloc::collections::{BTreeMap, VecDeque};
-
 use alloc::vec::Vec;
 
 use minicbor::{Decode, Encode};
@@ -18,11 +17,10 @@ use super::sequence_set::SequenceSet;
 use crate::ids::{Offset, PartitionId, PartitionIndex};
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
-use crate::share::context::single_fetch;
+use crate::share::context::{share_response, single_fetch};
 use crate::share::{
     CallResponse, CallResult, CallToken, DeadLetterState, Message, NotRedriven, Redrive, RedriveId,
-    RedriveProgress, RedriveState, ShareAction, ShareCall, ShareContext, ShareEffect,
-    ShareResponse,
+    RedriveProgress, RedriveState, ShareAction, ShareCall, ShareContext, ShareResponse,
 };
 use crate::time::Monotonic;
 
@@ -68,9 +66,10 @@ impl Cursor {
         }
     }
 
-    /// Moves to the next offset to read: in partition 0, and then in the partition `own`. If dead letters may have been placed
+    /// Moves to the next offset to read: in partition 0, and then in the one with the log's index. If dead letters may have been placed
     /// by key, all partitions are read.
-    fn seek(&mut self, redrive: &Redrive, own: PartitionIndex, cx: &ShareContext) {
+    fn seek(&mut self, redrive: &Redrive, cx: &ShareContext) {
+        let own = cx.log.partition;
         let is_deleted = is_scope_deleted(redrive, cx);
         self.progress.is_complete |= redrive
             .filter
@@ -154,9 +153,8 @@ impl Scan {
 }
 
 /// The redrives into one retry log. The caller logs the returned entries, which are already applied.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Redrives {
-    log: PartitionId,
     /// A snapshot sets it.
     pub state: RedrivesState,
     scans: BTreeMap<RedriveId, Scan>,
@@ -176,21 +174,6 @@ impl Redrives {
 
     /// The token of the queries for the progress of other logs.
     pub const PEER_TOKEN: CallToken = CallToken(u64::MAX - 31);
-
-    /// Creates the state of an empty retry log.
-    pub fn new(log: PartitionId) -> Self {
-        Self {
-            log,
-            state: RedrivesState::default(),
-            scans: BTreeMap::new(),
-            reading: None,
-            is_asking: false,
-            offered: None,
-            floor: None,
-
-            polled_at: Monotonic::default(),
-        }
-    }
 
     /// Replays an entry.
     pub fn apply(&mut self, entry: &RedriveEntry) {
@@ -240,7 +223,7 @@ impl Redrives {
             }
             cursor.progress.id = redrive.id;
             // The partitions start one after another, so that their first messages also keep the rate.
-            let delay_us = duration_us(self.log.partition.get(), redrive);
+            let delay_us = duration_us(cx.log.partition.get(), redrive);
             let scan = self.scans.entry(redrive.id).or_insert_with(|| Scan {
                 next_message: Monotonic(now.0.saturating_add(delay_us)),
                 ..Scan::default()
@@ -256,7 +239,7 @@ impl Redrives {
             let read_end = scan.read_end.take();
             scan.buffer_bytes = 0;
             cursor.offset = read_end.unwrap_or(cursor.offset);
-            cursor.seek(redrive, self.log.partition, cx);
+            cursor.seek(redrive, cx);
             // Makes room for the next redrive of the deferred dead letters.
             if cursor.progress.is_complete
                 && cursor.progress.deferred > 0
@@ -289,33 +272,27 @@ impl Redrives {
 
     /// Asks another log whether it has completed a redrive whose rate delays this one.
     fn ask_peer(&mut self, cx: &mut ShareContext) {
-        let log = self.log;
         let now = cx.now.monotonic;
         let due = self.scans.iter_mut().filter_map(|(id, scan)| {
-            let partitions = sharing_partitions(running(*id, cx)?, log, cx);
+            let partitions = sharing_partitions(running(*id, cx)?, cx);
             let is_due = scan.next_query(now) == Some(now) && scan.peers.running(partitions) > 1;
             is_due.then_some((&mut scan.peers, partitions))
         });
         let Some((peers, partitions)) = due.min_by_key(|(peers, _)| peers.next_query()) else {
             return;
         };
-        let partition = peers.start_query(log.partition, partitions);
-        let peer = PartitionId { partition, ..log };
-        let request = ShareCall::Share(ShareAction::DescribeShare);
-        cx.effects
-            .push(ShareEffect::Call(Self::PEER_TOKEN, peer, request));
+        let peer = peers.start_query(cx.log.partition, partitions);
+        cx.ask(Self::PEER_TOKEN, peer, ShareAction::DescribeShare);
         self.is_asking = true;
     }
 
     /// Processes the status of another log.
-    pub fn on_peer_response(&mut self, result: &CallResult, cx: &ShareContext) {
+    pub fn on_peer_response(&mut self, result: CallResult, cx: &ShareContext) {
         self.is_asking = false;
-        let mut progress: &[RedriveProgress] = &[];
-        if let Ok(CallResponse::Share(response)) = result
-            && let ShareResponse::DescribeShare(status) = &**response
-        {
-            progress = &status.redrives;
-        }
+        let progress = match share_response(result) {
+            Some(ShareResponse::DescribeShare(status)) => status.redrives,
+            _ => Vec::new(),
+        };
         for (id, scan) in &mut self.scans {
             let is_complete = progress
                 .iter()
@@ -336,17 +313,9 @@ impl Redrives {
             topic: running(id, cx)?.dead_letter_topic,
             partition: cursor.partition,
         };
-        let fetch = single_fetch(
-            partition,
-            cursor.offset,
-            READ_BYTES,
-            cx.now.monotonic.plus_ms(READ_BACKOFF_MS),
-        );
-        cx.effects.push(ShareEffect::Call(
-            Self::TOKEN,
-            partition,
-            ShareCall::Fetch(fetch),
-        ));
+        let wait_until = cx.now.monotonic.plus_ms(READ_BACKOFF_MS);
+        let fetch = single_fetch(partition, cursor.offset, READ_BYTES, wait_until);
+        cx.call(Self::TOKEN, partition, ShareCall::Fetch(fetch));
         Some(id)
     }
 
@@ -369,7 +338,7 @@ impl Redrives {
         let scan = self.scans.get_mut(&id)?;
         let cursor = self.state.cursors.get_mut(&id)?;
         let redrive = running(id, cx)?;
-        let secret = if redrive.origin == self.log.topic {
+        let secret = if redrive.origin == cx.log.topic {
             cx.subscription.secret
         } else {
             cx.image.subscription(redrive.origin)?.secret
@@ -392,7 +361,7 @@ impl Redrives {
         let read = DeadLetter::read_fetched(&batches, secret, 2 * READ_BYTES);
         let mut found = read.found;
         found.retain(|dead_letter| {
-            dead_letter.partition == self.log.partition.get()
+            dead_letter.partition == cx.log.partition.get()
                 && unread.contains(&dead_letter.position)
         });
         let first = found.first().map(|dead_letter| dead_letter.sequence);
@@ -434,7 +403,7 @@ impl Redrives {
         else {
             return;
         };
-        let uses_marks = redrive.origin == self.log.topic;
+        let uses_marks = redrive.origin == cx.log.topic;
         while let Some(next) = scan.buffer.front() {
             let counter =
                 if next.is_content_omitted || (uses_marks && redriven.contains(next.sequence)) {
@@ -468,17 +437,14 @@ impl Redrives {
         cursor.offset = dead_letter.position.plus(1);
         if is_admitted {
             cursor.progress.redriven = cursor.progress.redriven.saturating_add(1);
-            let partitions = scan
-                .peers
-                .running(sharing_partitions(redrive, self.log, cx));
+            let partitions = scan.peers.running(sharing_partitions(redrive, cx));
             let earliest = cx.now.monotonic.0.saturating_sub(BURST_US);
             let due_us = scan.next_message.0.max(earliest);
             scan.next_message = Monotonic(due_us.saturating_add(duration_us(partitions, redrive)));
         } else {
             cursor.progress.ignored = cursor.progress.ignored.saturating_add(1);
         }
-        let is_marked =
-            is_admitted && redrive.origin == self.log.topic && holds(Rule::RedriveMarked);
+        let is_marked = is_admitted && redrive.origin == cx.log.topic && holds(Rule::RedriveMarked);
         let entry = RedriveEntry {
             cursor: Some(cursor),
             redriven: is_marked.then_some(dead_letter.sequence),
@@ -577,8 +543,8 @@ fn running<'a>(id: RedriveId, cx: &ShareContext<'a>) -> Option<&'a Redrive> {
 }
 
 /// The number of retry logs that share the rate of a redrive when it starts.
-fn sharing_partitions(redrive: &Redrive, log: PartitionId, cx: &ShareContext) -> u32 {
-    match (redrive.filter.partition, cx.image.topic(log.topic)) {
+fn sharing_partitions(redrive: &Redrive, cx: &ShareContext) -> u32 {
+    match (redrive.filter.partition, cx.image.topic(cx.log.topic)) {
         (None, Some(topic)) => topic.partition_count(),
         _ => 1,
     }

@@ -91,6 +91,7 @@ impl World {
     fn after<T>(&mut self, ms: u64, run: impl FnOnce(&mut ShareContext) -> T) -> T {
         self.now.monotonic = self.now.monotonic.plus_ms(ms);
         run(&mut ShareContext {
+            log: self.log,
             now: self.now,
             settings: &ShareSettings::default(),
             image: &self.image,
@@ -177,7 +178,7 @@ impl World {
     fn with_dead_letters(queue: &[Message]) -> (Self, TopicId, Outbox) {
         let mut world = Self::new();
         let topic = world.use_topic("dlq");
-        let mut outbox = Outbox::new(world.log);
+        let mut outbox = Outbox::default();
         world.drain(&mut outbox, queue);
         (world, topic, outbox)
     }
@@ -225,7 +226,7 @@ impl World {
                 };
                 let response = CallResponse::Share(Box::new(ShareResponse::DescribeShare(status)));
                 self.effects.pop();
-                self.after(0, |cx| redrives.on_peer_response(&Ok(response), cx));
+                self.after(0, |cx| redrives.on_peer_response(Ok(response), cx));
             }
             if let Some(ShareEffect::Call(_, partition, ShareCall::Fetch(fetch))) =
                 self.effects.pop()
@@ -410,7 +411,7 @@ fn crash_and_stale_leader_leave_one_dead_letter_per_failure() {
         }
         // The queue has grown and the group has another dead-letter topic, but the intent still applies.
         let second = world.use_topic("other");
-        let mut outbox = Outbox::new(world.log);
+        let mut outbox = Outbox::default();
         let intent: OutboxEntry = decode(&encode(&intent.unwrap(), 0)).unwrap();
         assert_eq!(intent.completed, 0);
         outbox.state = intent.state;
@@ -484,7 +485,7 @@ fn outbox_follows_the_partitioner_with_one_producer_id() {
     for (message, partition) in queue.iter_mut().zip([1, 1, 0, 1]) {
         message.key = key_of(partition);
     }
-    let mut outbox = Outbox::new(world.log);
+    let mut outbox = Outbox::default();
     let mut sent = Vec::new();
     while !queue.is_empty() {
         let (_, publish) = world.submit(&mut outbox, &queue);
@@ -552,9 +553,9 @@ fn overlapping_redrives_deliver_their_scope_once_across_failovers() {
     world.start_redrive(topic, 50, None);
     world.drain(&mut outbox, &failed([40]));
     let mut delivered = Vec::new();
-    let mut durable = Redrives::new(world.log);
+    let mut durable = Redrives::default();
     for _ in 0..30 {
-        let mut leader = Redrives::new(world.log);
+        let mut leader = Redrives::default();
         leader.state = decode(&encode(&durable.state, 0)).unwrap();
         let (offsets, entries) = world.redrive(&mut leader, 60);
         delivered.extend(offsets);
@@ -572,7 +573,7 @@ fn overlapping_redrives_deliver_their_scope_once_across_failovers() {
 #[test]
 fn redrive_respects_rates_pauses_and_congestion() {
     let (mut world, topic, _) = World::with_dead_letters(&failed(0..400));
-    let redrives = &mut Redrives::new(world.log);
+    let redrives = &mut Redrives::default();
     world.start_redrive(topic, 10, None);
     assert_eq!(world.redrive(redrives, 1_000).0.len(), 10);
     world.is_congested = true;
@@ -591,9 +592,9 @@ fn redrive_respects_rates_pauses_and_congestion() {
 fn redrive_takes_over_the_rate_of_completed_partitions() {
     let mut world = World::with_partitions(4);
     let topic = world.use_topic("dlq");
-    let mut outbox = Outbox::new(world.log);
+    let mut outbox = Outbox::default();
     world.drain(&mut outbox, &failed(0..400));
-    let redrives = &mut Redrives::new(world.log);
+    let redrives = &mut Redrives::default();
     world.start_redrive(topic, 20, None);
     for (completed, rate) in [(vec![], 5), (vec![1, 3], 10), (vec![1, 2, 3], 20)] {
         world.completed_peers = completed;
@@ -609,7 +610,7 @@ fn redrive_takes_over_the_rate_of_completed_partitions() {
 #[test]
 fn redrive_reports_records_lost_to_retention_or_deletion() {
     let (mut world, topic, _) = World::with_dead_letters(&failed(0..5));
-    let redrives = &mut Redrives::new(world.log);
+    let redrives = &mut Redrives::default();
     world.start_redrive(topic, 100, None);
     world.topics.get_mut(&topic).unwrap().start = Offset(3);
     assert_eq!(world.redrive(redrives, 200).0, [3, 4]);
@@ -639,7 +640,7 @@ fn redrive_reports_all_partitions_of_a_deleted_topic_that_checked_keys() {
     world.start_redrive(topic, 100, None);
     world.subscription.redrives[0].ranges = vec![(Offset(0), Offset(1)); 8];
     world.delete_topic(topic);
-    let redrives = &mut Redrives::new(world.log);
+    let redrives = &mut Redrives::default();
     world.redrive(redrives, 200);
     assert_eq!(redrives.not_redriven().expired, 8);
 }
@@ -648,7 +649,7 @@ fn redrive_reports_all_partitions_of_a_deleted_topic_that_checked_keys() {
 fn full_record_of_redriven_failures_defers_instead_of_forgetting() {
     let count = 2 * RANGES_MAX as u64 + 20;
     let (mut world, topic, _) = World::with_dead_letters(&failed(0..count));
-    let redrives = &mut Redrives::new(world.log);
+    let redrives = &mut Redrives::default();
     world.start_redrive(topic, 1_000, Some(ErrorClass::Permanent));
     let mut delivered = world.redrive(redrives, 20_000).0;
     assert_eq!(redrives.progress()[0].deferred, 10);

@@ -54,7 +54,6 @@ pub fn advance(
 struct Step<'a> {
     state: &'a mut State,
     draining: &'a mut Draining,
-
     records_left: u64,
     admitted: Admitted,
     admitted_bytes: usize,

@@ -17,16 +17,15 @@ use core::{mem, ptr};
 use bytes::Bytes;
 use corelog_batch::HEADER_BYTES;
 
+use crate::ids::Offset;
+use crate::mutations::{Rule, holds};
+use crate::share::message::{DeliveryEncoder, Message};
 use crate::share::source::{Buffers, Copies, Lookup, SourceBatch};
+use crate::share::state::State;
 use crate::share::tables::entry::{
     Entry, KeyHash, Lease, Origin, ParkedMessage, Phase, Reason, Row,
 };
 use crate::share::tables::offsets::Offsets;
-
-use crate::ids::{Offset, PartitionId};
-use crate::mutations::{Rule, holds};
-use crate::share::message::{DeliveryEncoder, Message};
-use crate::share::state::State;
 use crate::share::{
     Availability, Contract, ErrorClass, LeaseId, LeaseRequest, Leased, LeasedRange, Recipient,
     ShareContext,
@@ -249,7 +248,7 @@ impl<'a> Selection<'a> {
         }
     }
 
-    fn add(&mut self, part: Part<'a>, bytes: usize) {
+    fn add(&mut self, offset: u64, row: Row, content: Content<'a>, bytes: usize) {
         // The first part is always taken, or a message above the client's size limit could never be delivered.
         if bytes > self.request.bytes_max && !self.parts.is_empty() {
             self.request.messages_max = 0;
@@ -257,7 +256,11 @@ impl<'a> Selection<'a> {
         } else {
             self.request.messages_max -= 1;
             self.request.bytes_max = self.request.bytes_max.saturating_sub(bytes);
-            self.parts.push(part);
+            self.parts.push(Part {
+                offset,
+                row,
+                content,
+            });
         }
     }
 
@@ -285,15 +288,8 @@ impl<'a> Selection<'a> {
                 timestamp_ms: parked.timestamp_ms,
                 origin,
             };
-            let content = Content::Parked(message);
-            self.add(
-                Part {
-                    offset,
-                    row,
-                    content,
-                },
-                HEADER_BYTES + ADDED_HEADER_BYTES + message.bytes(),
-            );
+            let bytes = HEADER_BYTES + ADDED_HEADER_BYTES + message.bytes();
+            self.add(offset, row, Content::Parked(message), bytes);
             self.parked_left -= 1;
             self.retries_left -= u32::from(parked.reason == Reason::Retry);
             self.has_retries |= parked.reason == Reason::Retry;
@@ -328,13 +324,10 @@ impl<'a> Selection<'a> {
             {
                 let added_bytes = usize::from(previous.is_none()) * HEADER_BYTES
                     + usize::from(self.needs_headers(batch)) * ADDED_HEADER_BYTES;
-                let content = Content::Source(batch);
                 self.add(
-                    Part {
-                        offset,
-                        row,
-                        content,
-                    },
+                    offset,
+                    row,
+                    Content::Source(batch),
                     record.len() + added_bytes,
                 );
             } else {
@@ -389,15 +382,12 @@ impl<'a> Selection<'a> {
     pub fn grant(
         mut self,
         recipient: &Recipient,
-        source: PartitionId,
         state: &mut State,
         cx: &mut ShareContext,
     ) -> Leased {
         let request = self.request;
         self.parts.sort_unstable_by_key(|part| part.offset);
-        let slots = cx.image.slot_map(source.topic);
-        let slot_epoch = slots.map_or(0, |slots| slots.epoch_of(source.partition.get()));
-        let batches = self.encode(source, slot_epoch);
+        let batches = self.encode(cx);
         state.progress.last_lease += 1;
         let id = LeaseId(state.progress.last_lease);
         let duration_ms = cx.policy.lease_total_ms_max.min(request.lease_ms.into());
@@ -485,9 +475,11 @@ impl<'a> Selection<'a> {
         }
     }
 
-    fn encode(&self, source: PartitionId, slot_epoch: u32) -> Vec<Bytes> {
+    fn encode(&self, cx: &ShareContext) -> Vec<Bytes> {
+        let slots = cx.image.slot_map(cx.subscription.source);
+        let slot_epoch = slots.map_or(0, |slots| slots.epoch_of(cx.log.partition.get()));
         let new_encoder =
-            || DeliveryEncoder::new(source, self.contract).with_slot_epoch(slot_epoch);
+            || DeliveryEncoder::new(cx.source(), self.contract).with_slot_epoch(slot_epoch);
         let mut batches = Vec::new();
         let mut encoder = new_encoder();
         let mut previous_end = 0;

@@ -56,9 +56,8 @@ const ABSENT_WORKER_MS: u64 = 300_000;
 const DEPARTED_WORKER_MS: u64 = 10_000;
 
 /// The claim of one retry log, and the reservations that it keeps for others.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Isolation {
-    log: PartitionId,
     claim: Option<Claim>,
     round: Option<Round>,
     last_token: u64,
@@ -142,21 +141,6 @@ pub enum Standing {
 }
 
 impl Isolation {
-    pub fn new(log: PartitionId) -> Self {
-        Self {
-            log,
-            claim: None,
-            round: None,
-            last_token: 0,
-            round_ms: 0,
-            announced_through: None,
-            reservations: BTreeMap::new(),
-            departures: BTreeMap::new(),
-            yields_until: Monotonic(0),
-            replacements: 0,
-        }
-    }
-
     /// Whether the available messages differ between workers.
     pub fn is_active(&self) -> bool {
         self.claim.is_some() || !self.reservations.is_empty()
@@ -257,23 +241,23 @@ impl Isolation {
         claimant: PartitionId,
         request: Option<WorkerReservation>,
         state: &State,
-        now: Monotonic,
+        cx: &ShareContext,
     ) -> (WorkerState, u64) {
         let previous = self.reservations.remove(&claimant);
         let Some(request) = request else {
             return (WorkerState::Idle, 0);
         };
-        let worker = request.worker;
+        let (worker, duration_ms) = (request.worker, request.duration_ms.min(RESERVATION_MS_MAX));
         let renewed = previous.filter(|reservation| reservation.worker == worker);
         let id = renewed.map_or(state.progress.last_lease, |renewed| renewed.id);
         let reservation = Reservation {
             worker,
             id,
-            expires_at: now.plus_ms(request.duration_ms.min(RESERVATION_MS_MAX)),
+            expires_at: cx.now.monotonic.plus_ms(duration_ms),
         };
         self.reservations.insert(claimant, reservation);
         let own = self.claim.as_ref().filter(|claim| claim.worker == worker);
-        let mut rivals = self.claimants(worker).chain(own.map(|_| self.log));
+        let mut rivals = self.claimants(worker).chain(own.map(|_| cx.log));
         if rivals.any(|rival| rival < claimant) || self.departures.contains_key(&worker) {
             (WorkerState::Unavailable, id)
         } else {
@@ -281,7 +265,7 @@ impl Isolation {
         }
     }
 
-    pub fn on_response(&mut self, token: CallToken, result: &CallResult, cx: &ShareContext) {
+    pub fn on_response(&mut self, token: CallToken, result: CallResult, cx: &ShareContext) {
         if let Some(round) = &mut self.round {
             round.on_response(token, result, cx);
         }
@@ -329,13 +313,12 @@ impl Isolation {
 
     fn start_round(&mut self, state: &State, cx: &ShareContext) {
         let now = cx.now.monotonic;
-        let source = cx.image.topic(cx.subscription.source);
-        let topics = source.into_iter().flat_map(|source| {
+        let topics = cx.source_topic().into_iter().flat_map(|source| {
             cx.image
                 .retry_topics_of(&source.tenant, &cx.subscription.group)
         });
         let logs = topics.flat_map(|topic| topic.iter().map(|(log, _)| log));
-        let mut logs = Vec::from_iter(logs.filter(|log| *log != self.log));
+        let mut logs = Vec::from_iter(logs.filter(|log| *log != cx.log));
         let Some(claim) = &mut self.claim else {
             // All logs of a group may claim one worker at once. Those that yield have asked only a few others.
             let last = self.announced_through.take();
@@ -372,7 +355,7 @@ impl Isolation {
         if must_yield || (claim.is_none() && round.reservation.is_some()) {
             round.skip_remaining();
         }
-        let asked = round.advance(self.log, &mut self.last_token, cx);
+        let asked = round.advance(&mut self.last_token, cx);
         if round.reservation.is_some() {
             self.announced_through = self.announced_through.max(asked);
         }

@@ -8,9 +8,10 @@ use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use crate::ids::PartitionId;
+use crate::share::context::share_response;
 use crate::share::{
-    CallResponse, CallResult, CallToken, ShareAction, ShareCall, ShareContext, ShareEffect,
-    ShareResponse, WorkerReservation, WorkerState, secret_hash,
+    CallResult, CallToken, ShareAction, ShareCall, ShareContext, ShareResponse, WorkerReservation,
+    WorkerState, secret_hash,
 };
 use crate::time::Monotonic;
 
@@ -83,12 +84,7 @@ impl Round {
     }
 
     /// Sends the requests for which there is room, and returns the highest of their logs.
-    pub fn advance(
-        &mut self,
-        claimant: PartitionId,
-        last_token: &mut u64,
-        cx: &mut ShareContext,
-    ) -> Option<PartitionId> {
+    pub fn advance(&mut self, last_token: &mut u64, cx: &mut ShareContext) -> Option<PartitionId> {
         if cx.now.monotonic >= self.deadline {
             self.skip_remaining();
             while let Some((_, log)) = self.in_flight.pop_first() {
@@ -101,21 +97,19 @@ impl Round {
         {
             *last_token += 1 << 8;
             let token = CallToken(*last_token | u64::from(RESERVATION_SENDER));
-            let request = ShareCall::Share(ShareAction::Reserve(claimant, self.reservation));
-            cx.effects.push(ShareEffect::Call(token, log, request));
+            let request = ShareAction::Reserve(cx.log, self.reservation);
+            cx.call(token, log, ShareCall::Share(request));
             self.in_flight.insert(token, log);
             highest = Some(log);
         }
         highest
     }
 
-    pub fn on_response(&mut self, token: CallToken, result: &CallResult, cx: &ShareContext) {
+    pub fn on_response(&mut self, token: CallToken, result: CallResult, cx: &ShareContext) {
         let Some(log) = self.in_flight.remove(&token) else {
             return;
         };
-        if let Ok(CallResponse::Share(response)) = result
-            && let ShareResponse::Reserve((worker_state, id)) = **response
-        {
+        if let Some(ShareResponse::Reserve((worker_state, id))) = share_response(result) {
             self.deadline = cx.now.monotonic.plus_ms(UNAVAILABLE_WAIT_MS);
             self.worker_state = self.worker_state.max(worker_state);
             if worker_state != WorkerState::Idle {

@@ -9,7 +9,6 @@ use core::ops::Range;
 use bytes::Bytes;
 
 use super::SharePartition;
-
 use crate::ids::Offset;
 use crate::share::source::Lookup;
 use crate::share::state::State;
@@ -119,7 +118,7 @@ impl SharePartition {
         let mut in_outbox = state.dead_letters.copies_of(oldest..oldest + 1);
         Some(Blocker {
             position: SourcePosition {
-                partition: self.source.partition,
+                partition: cx.log.partition,
                 offset: Offset(oldest),
             },
             stage: Some(stage),

@@ -109,8 +109,8 @@ impl SharePartition {
         let selection = Selection::new(request, offer, &self.state, &self.buffers, cx)?;
         let progress = &mut self.state.progress;
         // After a data loss in the retry log, workers may still hold receipts with the lost lease ids.
-        progress.last_lease = progress.last_lease.max(cx.sequence_floor(self.log));
-        let leased = selection.grant(&recipient, self.source, &mut self.state, cx);
+        progress.last_lease = progress.last_lease.max(cx.sequence_floor());
+        let leased = selection.grant(&recipient, &mut self.state, cx);
         if offer == Offer::OnlyIsolated {
             self.isolation.on_leased(leased.ranges[0].first.0);
         }

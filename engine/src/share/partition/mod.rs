@@ -23,8 +23,7 @@ use super::changes::{admin, oversized, retention};
 use super::delivery::settlement;
 use super::failures::isolation::Isolation;
 use super::failures::{RESERVATION_SENDER, retries};
-use crate::share::source::{Buffers, Lookup, SourceWatch, within};
-
+use super::source::{Buffers, Lookup, SourceWatch, within};
 use super::state::State;
 use super::state::outage::Outage;
 use super::tables::entry::{CopyRef, Entry};
@@ -50,8 +49,6 @@ const DRAINING_MS: u64 = 10_000;
 /// A transition takes effect in memory immediately. The caller then calls [`Self::poll`], and withholds
 /// each response until all appends up to that point are committed.
 pub struct SharePartition {
-    log: PartitionId,
-    source: PartitionId,
     state: State,
     buffers: Buffers,
     spill: Spill,
@@ -60,7 +57,6 @@ pub struct SharePartition {
     revision: Revision,
     purge: Purge,
     watch: SourceWatch,
-
     /// Whether the last poll could copy failed messages into the retry log.
     may_copy: bool,
     /// The snapshot in progress.
@@ -91,7 +87,6 @@ pub struct SharePartition {
 impl core::fmt::Debug for SharePartition {
     fn fmt(&self, f: &mut core::fmt::Formatter<'_>) -> core::fmt::Result {
         f.debug_tuple("SharePartition")
-            .field(&self.source)
             .field(&self.status())
             .finish()
     }
@@ -106,29 +101,22 @@ impl SharePartition {
         settings: &ShareSettings,
         now: Monotonic,
     ) -> Self {
-        let source = PartitionId {
-            topic: subscription.source,
-            ..log
-        };
         let start = subscription.start_offsets.get(log.partition.0 as usize);
         Self {
-            log,
-            source,
             state: State::new(start.map_or(0, |start| start.0), contract.into(), settings),
-            buffers: Buffers::new(source, log),
+            buffers: Buffers::new(),
             spill: Spill::default(),
             opening: Opening::default(),
             rewrite: Rewrite::default(),
             revision: Revision::default(),
             purge: Purge::START,
-            watch: SourceWatch::new(source, now),
-
+            watch: SourceWatch::default(),
             may_copy: true,
             snapshot: None,
-            outbox: Outbox::new(log),
-            redrives: Redrives::new(log),
-            draining: Draining::new(log),
-            isolation: Isolation::new(log),
+            outbox: Outbox::default(),
+            redrives: Redrives::default(),
+            draining: Draining::default(),
+            isolation: Isolation::default(),
             outbox_batch: Vec::new(),
             demand_until: Monotonic(0),
             memberless_at: None,
@@ -161,7 +149,6 @@ impl SharePartition {
             }
             self.state.replay(offset, entry);
         })?;
-
         Ok(Replayed { bytes, ..replayed })
     }
 
@@ -212,7 +199,7 @@ impl SharePartition {
             // Workers still hold the leases of the previous leader, whose deadlines were on its own clock.
             self.state.restart_leases(now);
         }
-        self.watch.inherit(&self.state);
+        self.watch.inherit(&self.state, now);
         self.next_wake = Some(now);
         Ok(())
     }
@@ -237,13 +224,13 @@ impl SharePartition {
         } else if token == Redrives::TOKEN {
             self.redrives.on_response(result, cx);
         } else if token == Redrives::PEER_TOKEN {
-            self.redrives.on_peer_response(&result, cx);
+            self.redrives.on_peer_response(result, cx);
         } else if token == Draining::TOKEN {
             self.draining.on_response(result, state, cx);
         } else if token == Outage::TOKEN {
-            state.outage.on_response(result, self.log, cx);
+            state.outage.on_response(result, cx);
         } else if token.0 as u8 == RESERVATION_SENDER {
-            self.isolation.on_response(token, &result, cx);
+            self.isolation.on_response(token, result, cx);
         } else if token == SourceWatch::TOKEN {
             self.watch
                 .on_response(result, state, &mut self.buffers.source, cx);
@@ -280,7 +267,7 @@ impl SharePartition {
         }
         let has_failures = state.has_failures();
         let stored = state.parked.len() as u64 + state.lanes.messages;
-        state.outage.poll(has_failures, stored, self.log, cx);
+        state.outage.poll(has_failures, stored, cx);
         if has_final_keys {
             oversized::restore_next(state, source, copies, cx);
         }
@@ -289,7 +276,7 @@ impl SharePartition {
         if has_final_keys && !self.watch.needs_voids(state, source, cx) {
             retention::expire(state, source, cx);
         }
-        admin::redrive(&mut self.redrives, &self.draining, state, cx);
+        admin::redrive(&mut self.redrives, state, cx);
         self.fill_window(cx);
         self.sweep(cx);
         if self.reads_source(cx) {

@@ -66,7 +66,7 @@ impl SharePartition {
             }
             ShareAction::ResetShare(offset) => {
                 admin::reset(offset, state, cx);
-                if cx.image.slot_map(self.source.topic).is_some() {
+                if cx.image.slot_map(cx.subscription.source).is_some() {
                     // The sources may be reset after this partition, so only the next fetch checks them.
                     if state.parked.len() > 0 {
                         // The keys of the kept tombstones are unchecked.
@@ -114,35 +114,28 @@ impl SharePartition {
                 ShareResponse::FindUnfinished(draining::find_unfinished(&query, state, cx))
             }
             ShareAction::Reserve(claimant, request) => {
-                let now = cx.now.monotonic;
-                ShareResponse::Reserve(self.isolation.reserve(claimant, request, state, now))
+                ShareResponse::Reserve(self.isolation.reserve(claimant, request, state, cx))
             }
-            ShareAction::FindRedrivable(candidates) => ShareResponse::FindRedrivable(
-                admin::find_redrivable(&candidates, &self.draining, state, cx),
-            ),
+            ShareAction::FindRedrivable(messages) => {
+                let is_redrivable = |message| admin::is_redrivable(message, state, cx);
+                ShareResponse::FindRedrivable(messages.iter().map(is_redrivable).collect())
+            }
             ShareAction::SkipPaused(offsets) => {
                 ShareResponse::SkipPaused(admin::skip_paused(offsets, state, cx))
             }
-            ShareAction::RedriveCorrected(correction) => {
-                ShareResponse::RedriveCorrected(admin::redrive_corrected(
-                    correction,
-                    &mut self.redrives,
-                    &self.draining,
-                    state,
-                    cx,
-                )?)
-            }
+            ShareAction::RedriveCorrected(correction) => ShareResponse::RedriveCorrected(
+                admin::redrive_corrected(correction, &mut self.redrives, state, cx)?,
+            ),
             ShareAction::Inspect(messages) => ShareResponse::Inspect(self.inspect(&messages, cx)),
             ShareAction::FindCopies(query) => {
                 ShareResponse::FindCopies(inspect::find_copies(query, state))
             }
             ShareAction::DescribeDeadLetters(dead_letters) => {
-                let describe =
-                    |letter| discards::describe(letter, &self.redrives, &self.draining, state, cx);
+                let describe = |letter| discards::describe(letter, &self.redrives, state, cx);
                 ShareResponse::DescribeDeadLetters(dead_letters.iter().map(describe).collect())
             }
             ShareAction::DiscardDeadLetters(dead_letters) => ShareResponse::DiscardDeadLetters(
-                discards::discard(&dead_letters, &mut self.redrives, &self.draining, state, cx),
+                discards::discard(&dead_letters, &mut self.redrives, state, cx),
             ),
             ShareAction::FindRedriven(sequences) => {
                 ShareResponse::FindRedriven(self.redrives.find_redriven(sequences))
@@ -156,7 +149,6 @@ impl SharePartition {
     fn describe(&self, cx: &ShareContext) -> ShareStatus {
         let state = &self.state;
         let mut status = self.status();
-
         status.memberless_idle_ms = self.memberless_at.map(|at| cx.now.monotonic.ms_since(at));
         if !self.gate(cx).is_shut() && self.draining.stalled_by(state).is_none() {
             let counts = &state.window.counts;

@@ -128,7 +128,6 @@ impl SourceBatch {
 pub struct BatchDecoder {
     batch: SourceBatch,
     decompressor: Option<Decompressor>,
-
     position: usize,
 }
 
@@ -144,7 +143,6 @@ impl BatchDecoder {
                 body: Bytes::new(),
                 index: Vec::new(),
             },
-
             position: 0,
         })
     }

@@ -6,16 +6,13 @@
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
-use super::copies::{Copies, copy_memory_bytes, within};
-use crate::share::tables::entry::{Chunk, CopyRef, Reason};
-
 use super::cache::SourceCache;
+use super::copies::{Copies, copy_memory_bytes, within};
 use super::loader::SourceLoader;
 use super::reads::Reader;
-use crate::share::state::State;
-
-use crate::ids::PartitionId;
 use crate::metadata::Isolation;
+use crate::share::state::State;
+use crate::share::tables::entry::{Chunk, CopyRef, Reason};
 use crate::share::{CallResult, CallToken, ShareContext, SubscriptionKind};
 use crate::time::Monotonic;
 
@@ -87,11 +84,11 @@ fn read_bytes(capacity_bytes: usize, cx: &ShareContext) -> usize {
 }
 
 impl Buffers {
-    pub fn new(source: PartitionId, log: PartitionId) -> Self {
+    pub fn new() -> Self {
         Self {
             source: SourceCache::default(),
-            copies: Copies::new(log),
-            loaders: [1, 2, 3, 4].map(|id| SourceLoader::new(Reader::new(source, id))),
+            copies: Copies::default(),
+            loaders: [1, 2, 3, 4].map(SourceLoader::new),
             released_at: None,
             trimmed_at: Monotonic(0),
             awaits_turn: false,

@@ -7,7 +7,6 @@ use core::ops::Range;
 use corelog_batch::BatchHeader;
 
 use super::reads::Reader;
-use crate::ids::PartitionId;
 use crate::share::message::Message;
 use crate::share::tables::entry::{Chunk, CopyRef, ParkedMessage, Reason};
 use crate::share::tables::journal::read_copies;
@@ -31,9 +30,8 @@ const MESSAGE_OVERHEAD_BYTES: usize = 2 * size_of::<Message>();
 /// The readers of the source have lower ids.
 const FIRST_READER_ID: u8 = 16;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Copies {
-    log: PartitionId,
     messages: BTreeMap<u64, Message>,
     pub bytes: usize,
     pub readers: Vec<Reader>,
@@ -43,22 +41,10 @@ pub struct Copies {
     chunk_sizes: BTreeMap<u64, usize>,
     /// The stored size of recent chunks in relation to their messages, which compression reduces. A read that is too short for its
     /// batch is repeated, so this is an upper estimate.
-    density: usize,
+    density: Option<usize>,
 }
 
 impl Copies {
-    pub fn new(log: PartitionId) -> Self {
-        Self {
-            log,
-            messages: BTreeMap::new(),
-            bytes: 0,
-            readers: Vec::new(),
-            requested: BTreeMap::new(),
-            chunk_sizes: BTreeMap::new(),
-            density: DENSITY_UNIT,
-        }
-    }
-
     pub fn memory_bytes(&self) -> usize {
         self.bytes + self.readers.iter().map(Reader::memory_bytes).sum::<usize>()
     }
@@ -137,7 +123,7 @@ impl Copies {
             let bytes = take_span(copy.log_offset, &mut unassigned, read_bytes)?;
             Some((copy.log_offset, read_bytes.min(bytes + slack_bytes), bytes))
         });
-        let density = self.density;
+        let density = self.density.unwrap_or(DENSITY_UNIT);
         let whole = large.iter().map(|chunk| {
             let bytes = chunk.bytes as usize;
             let stored_bytes = bytes * density / DENSITY_UNIT + BATCH_OVERHEAD_BYTES;
@@ -151,9 +137,9 @@ impl Copies {
             }
             if reads == self.readers.len() {
                 self.readers
-                    .push(Reader::new(self.log, FIRST_READER_ID + reads as u8));
+                    .push(Reader::new(FIRST_READER_ID + reads as u8));
             }
-            self.readers[reads].read(log_offset, bytes_max, cx);
+            self.readers[reads].read(cx.log, log_offset, bytes_max, cx);
             reads += 1;
             total_bytes += content_bytes;
         }
@@ -185,7 +171,8 @@ impl Copies {
         {
             let stored_bytes = header.batch_bytes().saturating_sub(BATCH_OVERHEAD_BYTES);
             let observed = (stored_bytes * DENSITY_UNIT / bytes).min(DENSITY_UNIT);
-            self.density = (observed + observed / 64).max(self.density - self.density / 16);
+            let density = self.density.unwrap_or(DENSITY_UNIT);
+            self.density = Some((observed + observed / 64).max(density - density / 16));
         }
         let requested = &self.requested;
         let is_wanted = |offsets: Range<u64>| requested.range(offsets).next().is_some();

@@ -29,9 +29,9 @@ struct Decoding {
 }
 
 impl SourceLoader {
-    pub fn new(reader: Reader) -> Self {
+    pub fn new(id: u8) -> Self {
         Self {
-            reader,
+            reader: Reader::new(id),
             decoding: None,
         }
     }
@@ -74,7 +74,9 @@ impl SourceLoader {
 
     pub fn load(&mut self, offset: Option<u64>, bytes_max: usize, cx: &mut ShareContext) {
         match offset {
-            Some(offset) if self.decoding.is_none() => self.reader.read(offset, bytes_max, cx),
+            Some(offset) if self.decoding.is_none() => {
+                self.reader.read(cx.source(), offset, bytes_max, cx)
+            }
             Some(_) => {}
             None => self.reader.is_failing = false,
         }

@@ -7,9 +7,8 @@ use corelog_batch::transaction::Visibility;
 
 use crate::ids::{Offset, PartitionId};
 use crate::metadata::Isolation;
-use crate::partition::operation::Fetch;
 use crate::share::context::single_fetch;
-use crate::share::{CallResponse, CallResult, CallToken, ShareCall, ShareContext, ShareEffect};
+use crate::share::{CallResponse, CallResult, CallToken, ShareCall, ShareContext};
 use crate::time::Monotonic;
 
 /// A response that showed the end of the readable records.
@@ -20,9 +19,8 @@ struct EndSeen {
 }
 
 /// A sequence of reads, of which one is in flight at a time.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Reader {
-    partition: PartitionId,
     /// The low byte identifies the reader.
     token: CallToken,
     in_flight: Option<Read>,
@@ -50,15 +48,11 @@ pub struct ReadResult {
 }
 
 impl Reader {
-    pub fn new(partition: PartitionId, id: u8) -> Self {
+    pub fn new(id: u8) -> Self {
+        let token = CallToken(id.into());
         Self {
-            partition,
-            token: CallToken(id.into()),
-            in_flight: None,
-            retry_at: Monotonic(0),
-            isolation: Isolation::default(),
-            end_seen: None,
-            is_failing: false,
+            token,
+            ..Self::default()
         }
     }
 
@@ -105,7 +99,13 @@ impl Reader {
             .is_some_and(|seen| seen.offset == offset && now.ms_since(seen.at) < 100)
     }
 
-    pub fn read(&mut self, offset: u64, bytes_max: usize, cx: &mut ShareContext) {
+    pub fn read(
+        &mut self,
+        from: PartitionId,
+        offset: u64,
+        bytes_max: usize,
+        cx: &mut ShareContext,
+    ) {
         let now = cx.now.monotonic;
         if !self.can_read(offset, now) {
             return;
@@ -119,31 +119,18 @@ impl Reader {
             wait_until,
         });
         self.token.0 += 1 << 8;
-        let partition = self.partition;
-        let fetch = Fetch {
-            bytes_min: 1,
-            isolation: self.isolation,
-            ..single_fetch(
-                partition,
-                Offset(offset),
-                bytes_max,
-                wait_until.unwrap_or(now),
-            )
-        };
-        cx.effects.push(ShareEffect::Call(
-            self.token,
-            partition,
-            ShareCall::Fetch(fetch),
-        ));
+        let mut fetch = single_fetch(from, Offset(offset), bytes_max, wait_until.unwrap_or(now));
+        (fetch.bytes_min, fetch.isolation) = (1, self.isolation);
+        cx.call(self.token, from, ShareCall::Fetch(fetch));
     }
 
     pub fn on_response(&mut self, result: CallResult, cx: &ShareContext) -> ReadResult {
-        let Some(Read {
-            offset, wait_until, ..
-        }) = self.in_flight.take()
-        else {
-            return ReadResult::default();
+        let mut read = ReadResult::default();
+        let Some(request) = self.in_flight.take() else {
+            return read;
         };
+        let offset = request.offset;
+        read.offset = offset;
         let now = cx.now.monotonic;
         let part = match result {
             Ok(CallResponse::Fetched(mut parts)) => parts.pop().map(|part| part.result),
@@ -151,7 +138,7 @@ impl Reader {
         };
         self.is_failing = false;
         self.end_seen = None;
-        let (log_start, visibility, batches) = match part {
+        match part {
             Some(Ok(fetched)) => {
                 if fetched.batches.is_empty() {
                     let end = match self.isolation {
@@ -163,32 +150,23 @@ impl Reader {
                     // A broker that is stopping or short of memory responds at once, without data.
                     let is_early =
                         |until: Monotonic| until.ms_since(now) > cx.settings.source_wait_ms / 2;
-                    if !is_at_end || wait_until.is_some_and(is_early) {
+                    if !is_at_end || request.wait_until.is_some_and(is_early) {
                         self.back_off(cx);
                     }
                 }
-                let visibility = fetched.visibility();
-                (fetched.log_start_offset, visibility, fetched.batches)
+                read.log_start = fetched.log_start_offset.0;
+                read.visibility = fetched.visibility();
+                read.batches = fetched.batches;
             }
             Some(Err(error))
-                if error
-                    .log_start_offset
-                    .is_some_and(|start| start > Offset(offset)) =>
+                if let Some(Offset(start)) = error.log_start_offset
+                    && start > offset =>
             {
-                let log_start = error.log_start_offset.unwrap_or_default();
-                (log_start, Visibility::default(), Vec::new())
+                read.log_start = start
             }
-            _ => {
-                self.fail(cx);
-                Default::default()
-            }
-        };
-        ReadResult {
-            offset,
-            log_start: log_start.0,
-            batches,
-            visibility,
+            _ => self.fail(cx),
         }
+        read
     }
 
     /// Records that the latest response was unusable.

@@ -12,15 +12,14 @@
 use alloc::collections::VecDeque;
 
 use super::cache::{Lookup, SourceCache};
-use crate::ids::{Offset, PartitionId};
+use crate::ids::Offset;
 use crate::limits::COPY_BYTES_MAX;
 use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
 use crate::share::state::State;
 use crate::share::tables::entry::{Entry, Lease, Origin, Phase, Reason, Row};
-
 use crate::share::{
-    CallResponse, CallResult, CallToken, ShareCall, ShareContext, ShareEffect, SubscriptionKind,
+    CallResponse, CallResult, CallToken, ShareCall, ShareContext, SubscriptionKind,
 };
 use crate::time::Monotonic;
 
@@ -33,9 +32,8 @@ const IDLE_INTERVAL_MS: u64 = 5_000;
 /// A younger lease is not copied, because most leases end sooner. In milliseconds.
 const COPIED_LEASE_AGE_MS: u64 = 100;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct SourceWatch {
-    source: PartitionId,
     checked_at: Monotonic,
     is_querying: bool,
     /// Whether the source was unavailable at the latest check.
@@ -55,22 +53,9 @@ pub struct SourceWatch {
 impl SourceWatch {
     pub const TOKEN: CallToken = CallToken(u64::MAX - 16);
 
-    pub fn new(source: PartitionId, now: Monotonic) -> Self {
-        Self {
-            source,
-            checked_at: now,
-            is_querying: false,
-            is_failing: false,
-            voids_end: (0, 0),
-            end: 0,
-            endangered: VecDeque::new(),
-            last_inherited: 0,
-            uncached: None,
-        }
-    }
-
     /// Starts to copy the messages that earlier leaders have leased.
-    pub fn inherit(&mut self, state: &State) {
+    pub fn inherit(&mut self, state: &State, now: Monotonic) {
+        self.checked_at = now;
         if holds(Rule::InheritedLeaseCopied) {
             self.endangered = state.window.leased_offsets(|_| true).into();
             self.last_inherited = state.progress.last_lease;
@@ -84,10 +69,11 @@ impl SourceWatch {
 
     /// Whether the source has deleted offsets that the group needs, and has yet to say which of them had no message.
     pub fn needs_voids(&self, state: &State, source: &SourceCache, cx: &ShareContext) -> bool {
-        let oldest = state.window.unparked().next().map(|(offset, _)| offset);
-        oldest.unwrap_or(state.progress.frontier) < source.log_start && self.voids_end.0 < source.log_start
-// A broker of an earlier version cannot decode the request.
-&& cx.image.feature_level() >= FeatureLevel::V0_2
+        let oldest = state.window.unparked().next();
+        let needed = oldest.map_or(state.progress.frontier, |(offset, _)| offset);
+        // A broker of an earlier version cannot decode the request.
+        needed.max(self.voids_end.0) < source.log_start
+            && cx.image.feature_level() >= FeatureLevel::V0_2
     }
 
     /// Queries the source if that is due, and copies the leased messages that need it.
@@ -109,8 +95,7 @@ impl SourceWatch {
             } else {
                 ShareCall::DescribePartition
             };
-            cx.effects
-                .push(ShareEffect::Call(Self::TOKEN, self.source, request));
+            cx.call(Self::TOKEN, cx.source(), request);
         }
         self.copy_leased(state, source, cx);
     }

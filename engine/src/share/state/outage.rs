@@ -11,11 +11,10 @@
 
 use alloc::collections::BTreeSet;
 
-use crate::ids::{PartitionId, PartitionIndex};
-use crate::share::{
-    CallResponse, CallResult, CallToken, ShareAction, ShareCall, ShareContext, ShareEffect,
-    ShareResponse,
-};
+use crate::ids::PartitionIndex;
+use crate::metadata::Topic;
+use crate::share::context::share_response;
+use crate::share::{CallResult, CallToken, ShareAction, ShareContext, ShareResponse};
 use crate::time::Monotonic;
 
 /// The most messages in a probe.
@@ -184,13 +183,7 @@ impl Outage {
 
     /// Ends an outage that has lasted too long, or whose failed messages are gone, as after a skip. Begins a survey if one is due.
     /// `stored` is the number of messages in the retry log.
-    pub fn poll(
-        &mut self,
-        has_failures: bool,
-        stored: u64,
-        log: PartitionId,
-        cx: &mut ShareContext,
-    ) {
+    pub fn poll(&mut self, has_failures: bool, stored: u64, cx: &mut ShareContext) {
         let now = cx.now.monotonic;
         match self.phase {
             Phase::Probing { since, .. } if now.ms_since(since) >= cx.policy.outage_ms_max => {
@@ -215,47 +208,34 @@ impl Outage {
             && has_failures
             && cx.policy.outage_ms_max > 0
         {
-            self.continue_survey(0, Some(0), log, cx);
+            self.continue_survey(0, Some(0), cx);
         }
     }
 
     /// Processes the response to a request of the survey.
-    pub fn on_response(&mut self, result: CallResult, log: PartitionId, cx: &mut ShareContext) {
-        let count = match result.ok().and_then(CallResponse::into_share) {
+    pub fn on_response(&mut self, result: CallResult, cx: &mut ShareContext) {
+        let count = match share_response(result) {
             Some(ShareResponse::CountFailing(count)) => count,
             // An unavailable partition says nothing about the workers.
             _ => Some(0),
         };
         if let Some((asked, failing)) = self.survey.take() {
-            self.continue_survey(asked, count.map(|count| failing + count as usize), log, cx);
+            self.continue_survey(asked, count.map(|count| failing + count as usize), cx);
         }
     }
 
     /// `elsewhere` is the number of failing messages in the `asked` partitions, or `None` if one has successes.
-    fn continue_survey(
-        &mut self,
-        asked: u32,
-        elsewhere: Option<usize>,
-        log: PartitionId,
-        cx: &mut ShareContext,
-    ) {
-        let partitions = cx
-            .image
-            .topic(log.topic)
-            .map_or(0, |topic| topic.partition_count());
+    fn continue_survey(&mut self, asked: u32, elsewhere: Option<usize>, cx: &mut ShareContext) {
+        let topic = cx.image.topic(cx.log.topic);
+        let partitions = topic.map_or(0, Topic::partition_count);
         let own = self.failing.len();
         self.next_survey_at = cx.now.monotonic.plus_ms(SURVEY_PAUSE_MS);
         // A message may have succeeded here during the survey.
         match elsewhere.filter(|_| own > 0) {
             Some(failing) if own + failing >= cx.settings.outage_failures => self.begin(cx),
             Some(failing) if asked + 1 < partitions.min(SURVEYED_MAX) => {
-                let partition = PartitionIndex((log.partition.get() + asked + 1) % partitions);
-                let request = ShareCall::Share(ShareAction::CountFailing);
-                cx.effects.push(ShareEffect::Call(
-                    Self::TOKEN,
-                    PartitionId { partition, ..log },
-                    request,
-                ));
+                let next = PartitionIndex((cx.log.partition.get() + asked + 1) % partitions);
+                cx.ask(Self::TOKEN, next, ShareAction::CountFailing);
                 self.survey = Some((asked + 1, failing));
             }
             _ if self.is_ongoing() && own < cx.settings.outage_failures => {

@@ -5,15 +5,13 @@
 
 use alloc::vec;
 
-use crate::share::tables::entry::{Entry, KeyHash, Reason};
-
 use super::spill::has_large_payload;
 use crate::limits::{COPY_BYTES_MAX, DELAY_MS_MAX};
 use crate::mutations::{Rule, holds};
 use crate::share::message::Message;
 use crate::share::source::SourceBatch;
 use crate::share::state::State;
-use crate::share::tables::entry::listed_key;
+use crate::share::tables::entry::{Entry, KeyHash, Reason, listed_key};
 use crate::share::{PausedKey, ShareContext};
 
 /// A message that is not due yet.
@@ -99,11 +97,7 @@ pub fn list_blocker(
 /// Lists the delayed message at `offset`.
 pub fn list(offset: u64, hash: KeyHash, key: Option<&[u8]>, state: &mut State, cx: &ShareContext) {
     // Under `corelog.order=partition`, `key` may belong to another message.
-    let key = if hash == KeyHash::PARTITION {
-        None
-    } else {
-        key
-    };
+    let key = key.filter(|_| hash != KeyHash::PARTITION);
     let listed = PausedKey::new(key.map(listed_key), offset, cx.now.wall.0);
     state.write(Entry::LastFailure(listed));
 }

@@ -243,6 +243,7 @@ impl World {
     fn context<'a>(&'a self, effects: &'a mut Vec<ShareEffect>) -> ShareContext<'a> {
         ShareContext {
             now: self.now,
+            log: self.log_id,
             settings: &self.settings,
             image: &self.image,
             subscription: &self.subscription,
