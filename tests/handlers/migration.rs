@@ -286,23 +286,16 @@ fn order_of_a_live_topic_changes_and_changes_back_in_three_zones() {
     let fixture = Fixture::zones();
     fixture.create_topic("t", 1, json!({}));
     fixture.publish("t", &[("a", "1"), ("a", "2"), ("a", "3"), ("b", "4")]);
-    let held = fixture.lease("g", "t", 1);
-    let change = |order: &str| {
-        assert_eq!(set_order(&fixture, order).0, 200);
-        corelog_harness::wait::until("the group waits for its lease", || {
-            let group = fixture.get("/v1/groups/g");
-            group.to_string().contains("order_change")
-        });
-        assert!(fixture.poll("g", "t", 10).is_empty());
-    };
-    change("key");
-    fixture.ack("g", &held);
-    let held = fixture.lease("g", "t", 2);
-    assert_eq!(payloads(&held), ["2", "4"]);
+    let first = fixture.lease("g", "t", 1);
+    assert_eq!(set_order(&fixture, "key").0, 200);
+    // The lease from before the change holds back only its own key.
+    assert_eq!(payloads(&fixture.lease("g", "t", 1)), ["4"]);
+    assert!(fixture.poll("g", "t", 10).is_empty());
+    fixture.ack("g", &first);
+    assert_eq!(payloads(&fixture.lease("g", "t", 1)), ["2"]);
     assert!(fixture.poll("g", "t", 10).is_empty());
 
-    change("none");
+    assert_eq!(set_order(&fixture, "none").0, 200);
     fixture.publish("t", &[("a", "5")]);
-    fixture.ack("g", &held);
     assert_eq!(payloads(&fixture.lease("g", "t", 2)), ["3", "5"]);
 }

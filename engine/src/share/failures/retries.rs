@@ -48,7 +48,7 @@ pub fn park_failed(
             let delivery = delivery.clone();
             if let Some(message) = take_content(offset, is_parked, state, buffers, cx) {
                 state.spend_row(message.bytes() + delivery.failure.error.len());
-                park(message, &delivery, state, cx);
+                park(message, &delivery, state, &mut buffers.copies, cx);
                 state.write_removal(offset);
                 state.end_transition(cx);
                 has_progress = true;
@@ -76,7 +76,13 @@ fn take_content(
     state.admits_copy(message.bytes(), cx).then_some(message)
 }
 
-fn park(mut message: Message, delivery: &FailedDelivery, state: &mut State, cx: &ShareContext) {
+fn park(
+    mut message: Message,
+    delivery: &FailedDelivery,
+    state: &mut State,
+    copies: &mut Copies,
+    cx: &ShareContext,
+) {
     let FailedDelivery {
         lease,
         at_ms,
@@ -140,7 +146,7 @@ fn park(mut message: Message, delivery: &FailedDelivery, state: &mut State, cx: 
     if !is_retried {
         give_up(message, key, state, cx);
     } else if holds(Rule::RetryCopied) {
-        retry(message, key, due_ms, state, cx);
+        retry(message, key, due_ms, state, copies, cx);
     }
 }
 
@@ -166,7 +172,14 @@ pub fn list_failure(message: &Message, key: Option<&[u8]>, state: &mut State) {
 }
 
 /// A message that has a copy keeps it, and only its history is written. Histories take memory, so that has a limit.
-fn retry(mut message: Message, key: KeyHash, due_ms: u64, state: &mut State, cx: &ShareContext) {
+fn retry(
+    mut message: Message,
+    key: KeyHash,
+    due_ms: u64,
+    state: &mut State,
+    copies: &mut Copies,
+    cx: &ShareContext,
+) {
     let offset = message.offset.0;
     let reason = Reason::Retry;
     if state.parked.count(reason) == 0 {
@@ -179,15 +192,15 @@ fn retry(mut message: Message, key: KeyHash, due_ms: u64, state: &mut State, cx:
         && state.journal.format == Format::Sets
         && state.message_memory_bytes() < cx.memory_bytes_max / 4
     {
-        state.write(Entry::ParkedRow(
-            offset,
-            ParkedMessage {
-                reason,
-                due_ms,
-                ..row
-            },
-        ));
-        return state.write(Entry::History(offset, message.history));
+        let row = ParkedMessage {
+            reason,
+            due_ms,
+            ..row
+        };
+        state.write(Entry::ParkedRow(offset, row));
+        state.write(Entry::History(offset, message.history.clone()));
+        // The copy may be in a chunk, all of which would be read again.
+        return copies.insert(row.copy.log_offset, message);
     }
     state.write(Entry::Parked(key, reason, due_ms, message));
 }

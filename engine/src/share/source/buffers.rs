@@ -358,7 +358,7 @@ impl Buffers {
     }
 }
 
-/// Whether the copy at `log_offset` is that of a waiting message at `offset` whose key is being delivered, or soon will be.
+/// Whether the copy at `log_offset` is that of the message at `offset`, whose key is being delivered, or soon will be.
 fn is_open(offset: u64, log_offset: u64, state: &State, now_ms: u64) -> bool {
     let parked = &state.parked;
     let is_retried_soon = |key| {
@@ -366,8 +366,7 @@ fn is_open(offset: u64, log_offset: u64, state: &State, now_ms: u64) -> bool {
         first.is_some_and(|row| row.reason == Reason::Retry && row.due_ms <= now_ms + RETRY_SOON_MS)
     };
     parked.get(offset).is_some_and(|row| {
-        row.reason == Reason::Waiting
-            && row.copy.log_offset == log_offset
-            && (!state.is_stopped(row.key, offset) || is_retried_soon(row.key))
+        let is_flowing = row.reason == Reason::Waiting && !state.is_stopped(row.key, offset);
+        row.copy.log_offset == log_offset && (is_flowing || is_retried_soon(row.key))
     })
 }

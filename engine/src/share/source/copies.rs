@@ -81,9 +81,14 @@ impl Copies {
         if let Some(omitted) = self.take(copy) {
             message.history = omitted.history;
             message.history.is_content_omitted = false;
-            self.bytes += memory_of(&message);
-            self.messages.insert(copy.log_offset, message);
+            self.insert(copy.log_offset, message);
         }
+    }
+
+    pub fn insert(&mut self, log_offset: u64, message: Message) {
+        self.bytes += memory_of(&message);
+        let replaced = self.messages.insert(log_offset, message);
+        self.bytes -= replaced.as_ref().map_or(0, memory_of);
     }
 
     pub fn take(&mut self, copy: CopyRef) -> Option<Message> {
@@ -162,10 +167,10 @@ impl Copies {
         parked: &Parked,
         cx: &ShareContext,
     ) {
-        let Some(reader) = self.readers.iter_mut().find(|reader| reader.owns(token)) else {
+        let Some(index) = self.readers.iter().position(|reader| reader.owns(token)) else {
             return;
         };
-        let read = reader.on_response(result, cx);
+        let read = self.readers[index].on_response(result, cx);
         if let Some(bytes) = self.chunk_sizes.get(&read.offset)
             && let Some(Ok(header)) = read.batches.first().map(|batch| BatchHeader::parse(batch))
         {
@@ -191,15 +196,13 @@ impl Copies {
                 if let Some(history) = row.and_then(|_| parked.history(message.offset.0)) {
                     message.history = history;
                 }
-                self.bytes += memory_of(&message);
-                let replaced = self.messages.insert(offset, message);
-                self.bytes -= replaced.as_ref().map_or(0, memory_of);
+                self.insert(offset, message);
             }
         }
         if result.is_err() {
-            reader.fail(cx);
+            self.readers[index].fail(cx);
         } else if self.requested.contains_key(&read.offset) {
-            reader.back_off(cx);
+            self.readers[index].back_off(cx);
         }
     }
 }

@@ -26,6 +26,7 @@ pub mod request_rules;
 pub mod catalog;
 pub mod audit;
 mod admission;
+pub(crate) mod reads;
 pub mod routing;
 mod mirror_fence;
 mod metadata;

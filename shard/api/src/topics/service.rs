@@ -2,7 +2,6 @@
 
 mod order_change;
 pub mod partitions;
-pub(crate) mod reads;
 mod schemas;
 mod stored_keys;
 

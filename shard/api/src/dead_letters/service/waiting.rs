@@ -9,7 +9,7 @@ use corelog_engine::time::Monotonic;
 
 use super::{Authority, DeadLetters, READ_BYTES, by_retry_log};
 use crate::service::Service;
-use crate::topics::service::reads::read_as_broker;
+use crate::service::reads::read_as_broker;
 
 /// A number of dead letters.
 #[derive(Clone, Copy, Debug)]

@@ -16,8 +16,8 @@ use corelog_engine::request::{Request, Response};
 use corelog_runtime::tenants::consume_bytes;
 
 use super::Topics;
-use super::reads::read_as_broker;
 use crate::mesh::ToSupport;
+use crate::service::reads::read_as_broker;
 use crate::service::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
 use crate::service::{Routing, Service};
 
