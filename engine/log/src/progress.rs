@@ -1,5 +1,6 @@
 //! Events, results and errors that a log reports to its owner.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -8,6 +9,7 @@ use bytes::Bytes;
 use corelog_base::corruption::Corruption;
 use corelog_base::disk::DiskError;
 use corelog_base::ids::{LeaderEpoch, Offset};
+use corelog_batch::BatchHeader;
 
 /// Correlates a read or lookup with its result. Unique within one `Log` instance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -57,6 +59,8 @@ pub enum LogError {
         bytes: usize,
         /// The limit of the read.
         bytes_max: usize,
+        /// The header of the batch, whose checksum was not verified.
+        header: Option<Box<BatchHeader>>,
     },
     /// The device or file system returned an error.
     Disk {
@@ -86,7 +90,9 @@ impl fmt::Display for LogError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Corruption(reason) | Self::Unsupported(reason) => write!(f, "{reason}"),
-            Self::Oversized { bytes, bytes_max } => write!(
+            Self::Oversized {
+                bytes, bytes_max, ..
+            } => write!(
                 f,
                 "batch of {bytes} bytes exceeds the read limit of {bytes_max} bytes"
             ),

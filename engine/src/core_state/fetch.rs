@@ -26,7 +26,7 @@ use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::{DISK_READ_BYTES_MAX, FETCH_BYTES_MAX};
 use crate::log::{BatchChunks, LogError, ReadId, ReadStatus};
 use crate::metadata::{Isolation, Topic};
-use crate::partition::gaps::Scanner;
+use crate::partition::gaps::{Scanner, outline};
 use crate::partition::{Partitions, Replica, rejection_of};
 use crate::rejection::Rejection;
 use crate::request::{Fetch, FetchRejection, Fetched, FetchedPartition, RequestId, Response};
@@ -83,7 +83,7 @@ struct PendingFetch {
 }
 
 /// What the sender of a fetch receives.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     Batches,
     /// Only the offsets of the first records ([`crate::partition::gaps`]).
@@ -399,11 +399,24 @@ impl Fetches {
             (Err(rejection), _) => Some(Err(rejection.into())),
             (Ok(replica), Ok(chunks)) => {
                 // The next fetch could not use a readahead that exceeds its limit.
-                if reserved_bytes <= requested.bytes_max.min(DISK_READ_BYTES_MAX) {
+                if state.purpose == Purpose::Batches
+                    && reserved_bytes <= requested.bytes_max.min(DISK_READ_BYTES_MAX)
+                {
                     let readahead = &mut sources.cache.readahead;
                     readahead.start(replica, &chunks, reserved_bytes, cx);
                 }
                 state.local_result(index, replica, chunks)
+            }
+            (
+                Ok(replica),
+                Err(LogError::Oversized {
+                    header: Some(header),
+                    ..
+                }),
+            ) if state.purpose == Purpose::Search
+                && let Some(batch) = outline(*header, requested.offset) =>
+            {
+                state.local_result(index, replica, [batch].into())
             }
             // Repeat the read if the response has space for the batch or contains no earlier one
             // (KIP-74).

@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use bytes::Bytes;
-use corelog_batch::{BatchHeader, batches, decompress, record_refs};
+use corelog_batch::{BatchHeader, assemble, batches, decompress, record_refs};
 use minicbor::{Decode, Encode};
 
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
@@ -122,8 +122,7 @@ impl Scanner {
         batch: &Bytes,
         offset: Offset,
     ) -> Option<bool> {
-        let is_complete = header.record_count > header.last_offset_delta;
-        if header.record_count == 0 || is_complete || offset.to_wire() <= header.base_offset {
+        if header_suffices(header, offset) {
             return Some(header.record_count > 0);
         }
         self.expansions_left = self.expansions_left.checked_sub(1)?;
@@ -133,6 +132,18 @@ impl Scanner {
         let mut records = record_refs(header, &body).map_while(Result::ok);
         Some(records.any(|record| record.offset(header) >= offset.to_wire()))
     }
+}
+
+/// Whether the header of a batch tells if it has a record at or after `offset`.
+fn header_suffices(header: &BatchHeader, offset: Offset) -> bool {
+    let is_complete = header.record_count > header.last_offset_delta;
+    header.record_count == 0 || is_complete || offset.to_wire() <= header.base_offset
+}
+
+/// A batch without its records, if that gives a search from `offset` the same result. A large batch then need not be read.
+pub(crate) fn outline(header: BatchHeader, offset: Offset) -> Option<Bytes> {
+    let suffices = header_suffices(&header, offset) && !header.attributes.is_control();
+    suffices.then(|| assemble(header, core::iter::empty()))
 }
 
 fn first_timestamp_ms(header: &BatchHeader) -> i64 {

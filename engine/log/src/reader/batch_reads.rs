@@ -1,6 +1,7 @@
 //! Reads complete batches from memory if they are staged (not yet durable), or else from a segment
 //! through its index.
 
+use alloc::boxed::Box;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -9,6 +10,7 @@ use core::ops::Range;
 use bytes::Bytes;
 use corelog_base::ids::Offset;
 use corelog_base::limits::{BLOCK_BYTES, FETCH_BYTES_MAX};
+use corelog_batch::BatchHeader;
 
 use crate::batch_check::{BatchCheck, check_batch, check_header, is_misplaced, next_offset};
 use crate::cursor::{Chunk, Cursor};
@@ -378,7 +380,12 @@ impl PendingRead {
             BatchCheck::Incomplete(bytes) => {
                 let bytes_max = request.bytes_max;
                 if request.mode == ReadMode::Bounded && bytes > bytes_max {
-                    return Err(LogError::Oversized { bytes, bytes_max });
+                    let header = BatchHeader::parse(chunk.at(cursor)).ok().map(Box::new);
+                    return Err(LogError::Oversized {
+                        bytes,
+                        bytes_max,
+                        header,
+                    });
                 }
                 let plan = ReadPlan::verified(cursor, bytes.max(bytes_max));
                 Ok(ChunkOutcome::Retry(Step::Planned(plan)))

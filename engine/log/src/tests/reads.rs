@@ -206,6 +206,16 @@ fn bounded_read_ignores_the_size_of_skipped_batches() {
             harness.call(|log, _, queue| log.read_bounded(offset, bytes_max, Offset(2), queue));
         harness.wait_for_read(started)
     });
-    assert_eq!(large, Err(LogError::Oversized { bytes, bytes_max }));
+    let header = corelog_batch::BatchHeader::parse(&harness.appended[&0])
+        .ok()
+        .map(Box::new);
+    assert_eq!(
+        large,
+        Err(LogError::Oversized {
+            bytes,
+            bytes_max,
+            header
+        })
+    );
     assert_eq!(small.unwrap(), [harness.appended[&1].clone()]);
 }

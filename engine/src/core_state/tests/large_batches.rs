@@ -3,9 +3,10 @@
 use corelog_batch::{BatchBuilder, BatchOptions};
 
 use super::cluster::{Cluster, publish};
-use super::harness::partition;
+use super::harness::{Broker, ORDERS, partition};
 use crate::batch_validation::VerifiedBatches;
 use crate::ids::{Offset, TopicId};
+use crate::partition::gaps::search_read;
 use crate::request::{Fetch, FetchPartition, Request, Response};
 use crate::time::Monotonic;
 
@@ -51,4 +52,34 @@ fn only_the_first_batch_read_from_disk_exceeds_the_response_limit() {
             .flat_map(|part| part.result.unwrap().batches);
         assert_eq!(batches.count(), expected, "limit {bytes_max}");
     }
+}
+
+#[test]
+fn search_reads_only_the_header_of_a_large_batch() {
+    let mut broker = Broker::new();
+    let orders = partition(ORDERS, 0);
+    broker.append(orders, &[5, 6, 7], 100_000).unwrap();
+    broker.stop_and_restart(|_| {});
+    let requested = FetchPartition {
+        partition: orders,
+        offset: Offset(1),
+        bytes_max: 4_096,
+        leader_epoch: None,
+        last_fetched_epoch: None,
+        skips_deleted: false,
+    };
+    let read = search_read(
+        [requested].into(),
+        Default::default(),
+        broker.now().monotonic,
+    );
+    let search = broker.send(Request::FindRecords(read));
+    while broker.run_once() {
+        let reserved_bytes = broker.core.budget().used_bytes();
+        assert!(reserved_bytes < 100_000, "{reserved_bytes}");
+    }
+    let Some(Ok(Response::RecordsFound(found))) = broker.take_response(search) else {
+        panic!("the search has failed");
+    };
+    assert_eq!((found[0].timestamp_ms, found[0].is_final), (Some(5), true));
 }
