@@ -7,8 +7,9 @@ use minicbor::{Decode, Encode};
 
 use super::{
     ConsumerFailure, Correction, DeadLetterRef, DeadLetterState, FindCopies, FoundCopies,
-    InspectedMessage, Inspection, KeyQuery, PausedKey, RedriveCandidate, SessionEnd, SessionLeases,
-    Settled, Settlement, ShareStatus, UnfinishedKeys, WorkerReservation, WorkerState,
+    InspectedMessage, Inspection, KeyQuery, PausedKey, RedriveCandidate, Renewal, Renewed,
+    SessionEnd, SessionLeases, Settled, Settlement, ShareStatus, UnfinishedKeys, WorkerReservation,
+    WorkerState,
 };
 use crate::ids::{Offset, PartitionId, PartitionIndex};
 use crate::producer::Voids;
@@ -209,6 +210,23 @@ requests! {
     /// Gives up those of these dead letters that are open, and returns the previous state of each. `None` if it stays open.
     #[n(33)]
     DiscardDeadLetters(#[n(0)] dead_letters: Vec<DeadLetterRef>) -> Vec<Option<DeadLetterState>> {
+        access: Access::Consume,
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: true,
+    }
+
+    /// Makes the retries of a key, or of all keys, due at once. Examines a bounded number of messages from the offset. Returns the
+    /// number of retries, and the offset at which to continue. Brokers of 0.1.0 cannot decode it.
+    #[n(34)]
+    RetryNow(#[n(0)] key: Option<ByteVec>, #[n(1)] from: Offset) -> (u64, Option<Offset>) {
+        access: Access::Consume,
+        retry: RetrySafety::Idempotent,
+        needs_writable_log: true,
+    }
+
+    /// Extends the leases of a worker. Brokers of 0.1.0 cannot decode it.
+    #[n(35)]
+    Renew(#[n(0)] renewal: Renewal) -> Renewed {
         access: Access::Consume,
         retry: RetrySafety::Idempotent,
         needs_writable_log: true,

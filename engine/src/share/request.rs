@@ -118,7 +118,7 @@ pub struct LeaseRequest {
     /// The lease duration.
     #[n(2)]
     pub lease_ms: u32,
-    /// The Kafka share session, or `None` if the holder settles with receipts.
+    /// The session with which the lease can be ended or renewed.
     #[n(3)]
     pub session: Option<SessionId>,
     /// Whether the worker receives messages of other retry logs in the same response.
@@ -358,6 +358,55 @@ pub enum Outcome {
     /// The message never reached a worker, or its worker hands it back. It is available again, and the attempt does not count.
     #[n(3)]
     Return,
+    /// Like `Return`, but the message and its key wait this many milliseconds. Brokers of 0.1.0 cannot decode it.
+    #[n(4)]
+    Defer(#[n(0)] u64),
+}
+
+impl Outcome {
+    /// Whether the message is copied into the retry log.
+    pub fn needs_copy(&self) -> bool {
+        matches!(self, Self::Nack(_) | Self::Defer(_))
+    }
+}
+
+/// Extends all leases of a worker in one retry log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Renewal {
+    /// The session to which they were granted.
+    #[n(0)]
+    pub session: SessionId,
+    /// They now end after this many milliseconds.
+    #[n(1)]
+    pub lease_ms: u32,
+    /// A lease that began more than this many milliseconds ago is left to expire. The response to its fetch may have been lost.
+    #[n(2)]
+    pub age_ms_max: u64,
+}
+
+/// The result of a [`Renewal`], in messages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Renewed {
+    /// Their leases were extended.
+    #[n(0)]
+    pub extended: u64,
+    /// Their leases have reached a limit, and keep their deadlines.
+    #[n(1)]
+    pub expiring: u64,
+}
+
+/// The messages that one worker holds in a retry log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Holding {
+    /// Their number.
+    #[n(0)]
+    pub messages: u64,
+    /// The one that it has held the longest.
+    #[n(1)]
+    pub oldest: Offset,
+    /// For how long, in milliseconds.
+    #[n(2)]
+    pub age_ms: u64,
 }
 
 /// A failure that a worker reports.
@@ -372,6 +421,17 @@ pub struct Failure {
     /// Replaces the backoff.
     #[n(2)]
     pub delay_ms: Option<u64>,
+}
+
+impl Failure {
+    /// The failure that has the timing of an [`Outcome::Defer`].
+    pub fn deferral(delay_ms: u64) -> Self {
+        Self {
+            class: ErrorClass::Transient,
+            error: "returned with a delay".into(),
+            delay_ms: Some(delay_ms),
+        }
+    }
 }
 
 /// A message that a member of a consumer group cannot process.
@@ -486,6 +546,9 @@ pub struct ShareStatus {
     /// [`super::DescribeShare`] reports it.
     #[n(25)]
     pub memberless_idle_ms: Option<u64>,
+    /// What each known worker holds. Only [`super::DescribeShare`] reports it.
+    #[n(26)]
+    pub holdings: Option<BTreeMap<WorkerId, Holding>>,
 }
 
 /// Sums of the fields of the same names in [`RedriveProgress`].

@@ -164,7 +164,9 @@ pub fn receipt_settlement(
         _ => return Err(Rejection::InvalidDelay),
     };
     let outcome = match outcome(kind, Some(lease_ms)).ok_or(Rejection::InvalidRequest)? {
-        _ if batch.is_return && kind == AcknowledgementBatch::RELEASE => Outcome::Return,
+        _ if batch.is_return && kind == AcknowledgementBatch::RELEASE => delay_ms
+            .filter(|delay_ms| *delay_ms > 0)
+            .map_or(Outcome::Return, Outcome::Defer),
         Outcome::Nack(Failure { class, .. }) => {
             let error = batch.error[..batch.error.floor_char_boundary(ERROR_BYTES_MAX)].to_owned();
             Outcome::Nack(Failure {

@@ -11,7 +11,7 @@ use crate::context::Environment;
 use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::request::RequestId;
-use crate::share::{Outcome, Settled, ShareAction, SharePartition};
+use crate::share::{Settled, ShareAction, SharePartition};
 use crate::time::Monotonic;
 
 /// The longest wait for the source, in milliseconds.
@@ -41,10 +41,10 @@ impl Nacks {
         let ShareAction::Settle(settlements) = action else {
             return None;
         };
-        let is_nack = |outcome: &Outcome| matches!(outcome, Outcome::Nack(_));
-        let has_nack = settlements.iter().any(|entry| is_nack(&entry.outcome));
+
+        let has_nack = settlements.iter().any(|entry| entry.outcome.needs_copy());
         let ranges = settlements.iter().map(|entry| {
-            let count = u64::from(entry.count) * u64::from(is_nack(&entry.outcome));
+            let count = u64::from(entry.count) * u64::from(entry.outcome.needs_copy());
             entry.first.0..entry.first.0.saturating_add(count)
         });
         has_nack.then(|| ranges.collect())

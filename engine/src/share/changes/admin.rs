@@ -1,6 +1,8 @@
-//! The operations of administrators: status, paused keys, skip, reset and redrive.
+//! The operations of administrators: status, paused keys, skip, retry, reset and redrive.
 
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
+use core::iter::successors;
 
 use super::draining::{Draining, has_moved};
 use crate::ids::Offset;
@@ -9,12 +11,13 @@ use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::state::State;
 use crate::share::tables::Tables;
-use crate::share::tables::entry::{Entry, KeyHash, Reason, listed_key};
+use crate::share::tables::entry::{Entry, KeyHash, ParkedMessage, Reason, listed_key};
 use crate::share::waiting::delays::is_delayed_head;
 use crate::share::{
-    Correction, Message, PausedKey, RedriveCandidate, Redrives, ShareContext, ShareStatus,
-    SubscriptionKind,
+    Correction, Holding, Message, PausedKey, RedriveCandidate, Redrives, ShareContext, ShareStatus,
+    SubscriptionKind, WorkerId,
 };
+use crate::time::Monotonic;
 
 const LISTED_KEYS_MAX: u32 = 10_000;
 
@@ -245,6 +248,64 @@ pub fn cancel(
     state.progress.totals.record_skip(offset + 1);
     state.write(Entry::Finished(offset, true));
     Ok(Offset(offset))
+}
+
+/// See [`crate::share::RetryNow`].
+pub fn retry_now(
+    key: Option<&[u8]>,
+    Offset(from): Offset,
+    state: &mut State,
+    cx: &mut ShareContext,
+) -> Result<(u64, Option<Offset>), Rejection> {
+    if cx.is_congested || state.progress.is_rekeying {
+        return Err(Rejection::Overloaded);
+    }
+    let now_ms = cx.now.wall.0;
+    let hash = key.map(|key| state.key_hash(Some(key), cx));
+    let next = |from| match hash {
+        Some(hash) => state.parked.queue(hash, from).next(),
+        None => state.parked.rows_from(from).next().map(|row| row.0),
+    };
+    let examined = successors(next(from), |offset| next(offset + 1));
+    let mut offsets = Vec::from_iter(examined.take(LISTED_KEYS_MAX as usize + 1));
+    let rest = offsets
+        .drain(offsets.len().min(LISTED_KEYS_MAX as usize)..)
+        .next();
+    let mut count = 0;
+    for offset in offsets {
+        if let Some(row) = state.parked.get(offset)
+            && row.reason == Reason::Retry
+            && state.window.get(offset).is_none()
+        {
+            count += 1;
+            let due_ms = row.due_ms.min(now_ms);
+            state.write(Entry::ParkedRow(offset, ParkedMessage { due_ms, ..row }));
+            state.end_transition(cx);
+        }
+    }
+    state.outage.probe_at(cx.now.monotonic);
+    Ok((count, rest.map(Offset)))
+}
+
+/// What each known worker holds.
+pub fn holdings(state: &State, now: Monotonic) -> BTreeMap<WorkerId, Holding> {
+    let mut holdings = BTreeMap::new();
+    for (lease, offsets) in state.window.grants(|_| true) {
+        let (Some(worker), Some(first)) = (lease.worker, offsets.iter().next()) else {
+            continue;
+        };
+        let own = Holding {
+            messages: 0,
+            oldest: Offset(first),
+            age_ms: lease.age_ms(now),
+        };
+        let holding: &mut Holding = holdings.entry(worker).or_insert(own);
+        holding.messages += offsets.count();
+        if own.age_ms > holding.age_ms {
+            (holding.oldest, holding.age_ms) = (own.oldest, own.age_ms);
+        }
+    }
+    holdings
 }
 
 /// Skips the messages at `offsets` on which a key or the partition is paused, and returns their offsets.

@@ -4,8 +4,8 @@
 //!
 //! Invariants:
 //! 1. A settlement is validated for all of its offsets before it changes any of them.
-//! 2. Only the first message of a run can be acknowledged or fail. If it fails, or if any message of the run is returned, the
-//!    later ones are *recalled*: they wait again, with all their attempts.
+//! 2. Only the first message of a run can be acknowledged, fail or be deferred. If it fails or is deferred, or if any message of the
+//!    run is returned, the later ones are *recalled*: they wait again, with all their attempts.
 
 use alloc::boxed::Box;
 use alloc::vec;
@@ -21,8 +21,8 @@ use crate::share::tables::entry::{
 };
 use crate::share::tables::offsets::Offsets;
 use crate::share::{
-    ERROR_BYTES_MAX, ErrorClass, Failure, Holder, LeaseId, Outcome, SessionEnd, SessionLeases,
-    Settled, Settlement, ShareContext,
+    ERROR_BYTES_MAX, ErrorClass, Failure, Holder, LeaseId, Outcome, Renewal, Renewed, SessionEnd,
+    SessionLeases, Settled, Settlement, ShareContext,
 };
 
 /// The most keys that are remembered in [`State::expired_runs`].
@@ -119,7 +119,7 @@ impl<'a> Step<'a> {
         };
         match settlement.outcome {
             Outcome::Extend(duration_ms) => _ = extended(lease, duration_ms, cx)?,
-            Outcome::Ack | Outcome::Nack(_) => {
+            Outcome::Ack | Outcome::Nack(_) | Outcome::Defer(_) => {
                 let is_collected = |earlier| {
                     self.open
                         .as_ref()
@@ -189,7 +189,13 @@ impl<'a> Step<'a> {
                 }
                 let error =
                     failure.error[..failure.error.floor_char_boundary(ERROR_BYTES_MAX)].into();
-                fail(offset, row, lease, Failure { error, ..*failure }, state, cx);
+                let failure = Failure { error, ..*failure };
+                fail(offset, row, failed(lease, failure, cx), state);
+            }
+            Outcome::Defer(delay_ms) => {
+                let mut delivery = failed(lease, Failure::deferral(*delay_ms), cx);
+                delivery.is_deferral = true;
+                fail(offset, row, delivery, state);
             }
             Outcome::Return => recall(offset + 1, row, &lease, state),
             Outcome::Extend(_) => {}
@@ -274,19 +280,17 @@ fn end_lease(lease: &Lease, kind: SettlementKind, offsets: Offsets, state: &mut 
     }
 }
 
-fn fail(
-    offset: u64,
-    row: Row,
-    lease: Lease,
-    failure: Failure,
-    state: &mut State,
-    cx: &ShareContext,
-) {
-    let delivery = FailedDelivery {
+fn failed(lease: Lease, failure: Failure, cx: &ShareContext) -> FailedDelivery {
+    FailedDelivery {
         lease,
         at_ms: cx.now.wall.0,
         failure,
-    };
+        is_deferral: false,
+    }
+}
+
+fn fail(offset: u64, row: Row, delivery: FailedDelivery, state: &mut State) {
+    let lease = delivery.lease;
     state.write(Entry::Row(offset, row, Phase::Failed(Box::new(delivery))));
     recall(offset + 1, row, &lease, state);
 }
@@ -305,6 +309,7 @@ fn validate(settlement: &Settlement) -> Result<(), Rejection> {
         Outcome::Nack(failure) if failure.delay_ms > Some(DELAY_MS_MAX) => {
             Err(Rejection::InvalidDelay)
         }
+        Outcome::Defer(delay_ms) if *delay_ms > DELAY_MS_MAX => Err(Rejection::InvalidDelay),
         Outcome::Nack(failure) if failure.class == ErrorClass::LeaseExpired => {
             Err(Rejection::InvalidRequest)
         }
@@ -319,7 +324,7 @@ fn kind_of(outcome: &Outcome) -> Option<SettlementKind> {
         Outcome::Nack(failure) if failure.class == ErrorClass::Permanent => {
             Some(SettlementKind::Reject)
         }
-        Outcome::Nack(_) => Some(SettlementKind::Release),
+        Outcome::Nack(_) | Outcome::Defer(_) => Some(SettlementKind::Release),
         Outcome::Return => Some(SettlementKind::Return),
         Outcome::Extend(_) => None,
     }
@@ -328,8 +333,7 @@ fn kind_of(outcome: &Outcome) -> Option<SettlementKind> {
 /// An extension is granted in full or not at all, because the worker relies on the new deadline.
 fn extended(lease: Lease, duration_ms: u32, cx: &ShareContext) -> Result<Lease, Rejection> {
     let now = cx.now.monotonic;
-    let elapsed_ms = lease.total_ms.saturating_sub(lease.deadline.ms_since(now));
-    let total_ms = elapsed_ms.saturating_add(duration_ms.into());
+    let total_ms = lease.age_ms(now).saturating_add(duration_ms.into());
     if total_ms > cx.policy.lease_total_ms_max && holds(Rule::LeaseLimit) {
         return Err(Rejection::LeaseLimitReached);
     }
@@ -339,6 +343,32 @@ fn extended(lease: Lease, duration_ms: u32, cx: &ShareContext) -> Result<Lease, 
         deadline: now.plus_ms(duration_ms.into()),
         ..lease
     })
+}
+
+/// Extends the leases of a session.
+pub fn renew(
+    renewal: Renewal,
+    state: &mut State,
+    cx: &mut ShareContext,
+) -> Result<Renewed, Rejection> {
+    if !LEASE_MS.contains(&renewal.lease_ms) {
+        return Err(Rejection::InvalidLease);
+    }
+    let mut renewed = Renewed::default();
+    for (lease, offsets) in state
+        .window
+        .grants(|lease| lease.session == Some(renewal.session))
+    {
+        match extended(lease, renewal.lease_ms, cx) {
+            Ok(longer) if lease.age_ms(cx.now.monotonic) <= renewal.age_ms_max => {
+                renewed.extended += offsets.count();
+                state.write(Entry::Leased(longer, offsets));
+                state.end_transition(cx);
+            }
+            _ => renewed.expiring += offsets.count(),
+        }
+    }
+    Ok(renewed)
 }
 
 pub fn expire_leases(state: &mut State, cx: &mut ShareContext) {
@@ -405,7 +435,7 @@ fn expire(
             error: error.into(),
             delay_ms,
         };
-        fail(offset, row, lease, failure, state, cx);
+        fail(offset, row, failed(lease, failure, cx), state);
     }
     state.end_transition(cx);
 }

@@ -48,7 +48,8 @@ pub fn park_failed(
             let delivery = delivery.clone();
             if let Some(message) = take_content(offset, is_parked, state, buffers, cx) {
                 state.spend_row(message.bytes() + delivery.failure.error.len());
-                park(message, &delivery, state, &mut buffers.copies, cx);
+                let place = if delivery.is_deferral { defer } else { park };
+                place(message, &delivery, state, &mut buffers.copies, cx);
                 state.write_removal(offset);
                 state.end_transition(cx);
                 has_progress = true;
@@ -87,6 +88,7 @@ fn park(
         lease,
         at_ms,
         failure,
+        ..
     } = delivery;
     let offset = message.offset.0;
     let key = state.window.get(offset).unwrap_or_default().key;
@@ -148,6 +150,34 @@ fn park(
     } else if holds(Rule::RetryCopied) {
         retry(message, key, due_ms, state, copies, cx);
     }
+}
+
+/// Lets a message wait like a retry, with the attempts and the failures that it had before.
+fn defer(
+    mut message: Message,
+    delivery: &FailedDelivery,
+    state: &mut State,
+    copies: &mut Copies,
+    cx: &ShareContext,
+) {
+    let offset = message.offset.0;
+    if state.is_purged(offset, &delivery.lease) {
+        return state.write_purged(offset);
+    }
+    let key = state.window.get(offset).unwrap_or_default().key;
+    if key.is_ordered() && !state.parked.has_failure(offset) {
+        let listed = message.key.as_deref().map(listed_key);
+        state.write(Entry::LastFailure(PausedKey::new(
+            listed,
+            offset,
+            delivery.at_ms,
+        )));
+    }
+    message.history.jitter = None;
+    let due_ms = delivery
+        .at_ms
+        .saturating_add(delivery.failure.delay_ms.unwrap_or(0));
+    retry(message, key, due_ms, state, copies, cx);
 }
 
 /// Describes the last failure of an ordered message in the list of paused keys.

@@ -168,7 +168,9 @@ fn parked_copy(offset: u64, state: &State) -> Option<Offset> {
 
 /// The time of the failure is zero if it is unknown.
 fn last_failure(offset: u64, state: &State) -> Option<FailedAttempt> {
-    if let Some(delivery) = state.window.failure_at(offset) {
+    if let Some(delivery) = state.window.failure_at(offset)
+        && !delivery.is_deferral
+    {
         return Some(FailedAttempt {
             attempt: delivery.lease.attempt,
             at_ms: delivery.at_ms,

@@ -56,6 +56,13 @@ impl SharePartition {
                 let key = key.as_ref().map(|key| key.as_slice());
                 ShareResponse::Cancel(admin::cancel(offset, key, due_ms, state, cx)?)
             }
+            ShareAction::RetryNow(key, from) => {
+                let key = key.as_ref().map(|key| key.as_slice());
+                ShareResponse::RetryNow(admin::retry_now(key, from, state, cx)?)
+            }
+            ShareAction::Renew(renewal) => {
+                ShareResponse::Renew(settlement::renew(renewal, state, cx)?)
+            }
             ShareAction::CountFailing => {
                 ShareResponse::CountFailing(state.outage.count(state.has_failures(), cx))
             }
@@ -150,6 +157,7 @@ impl SharePartition {
         let state = &self.state;
         let mut status = self.status();
         status.memberless_idle_ms = self.memberless_at.map(|at| cx.now.monotonic.ms_since(at));
+        status.holdings = Some(admin::holdings(state, cx.now.monotonic));
         if !self.gate(cx).is_shut() && self.draining.stalled_by(state).is_none() {
             let counts = &state.window.counts;
             status.ready = admin::ready(state, cx.now.wall.0);

@@ -17,7 +17,7 @@ use crate::limits::COPY_BYTES_MAX;
 use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
 use crate::share::state::State;
-use crate::share::tables::entry::{Entry, Lease, Origin, Phase, Reason, Row};
+use crate::share::tables::entry::{Entry, Origin, Phase, Reason, Row};
 use crate::share::{
     CallResponse, CallResult, CallToken, ShareCall, ShareContext, SubscriptionKind,
 };
@@ -134,14 +134,9 @@ impl SourceWatch {
             && oldest.is_some_and(|(offset, _)| offset < end)
             && holds(Rule::LeasedMessageCopied)
         {
-            let age_ms = |lease: &Lease| {
-                lease
-                    .total_ms
-                    .saturating_sub(lease.deadline.ms_since(cx.now.monotonic))
-            };
             self.endangered = state
                 .window
-                .leased_offsets(|lease| age_ms(lease) >= COPIED_LEASE_AGE_MS)
+                .leased_offsets(|lease| lease.age_ms(cx.now.monotonic) >= COPIED_LEASE_AGE_MS)
                 .into();
             self.endangered.retain(|offset| *offset < end);
         }

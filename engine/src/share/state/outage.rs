@@ -135,6 +135,18 @@ impl Outage {
         }
     }
 
+    /// Brings the next probe forward, because an operator expects it to succeed.
+    pub fn probe_at(&mut self, now: Monotonic) {
+        if let Phase::Probing {
+            next_probe_at,
+            probes,
+            ..
+        } = &mut self.phase
+        {
+            (*next_probe_at, *probes) = (now, 0);
+        }
+    }
+
     fn end(&mut self) {
         self.phase = Phase::Healthy;
         self.failing.clear();

@@ -369,6 +369,16 @@ pub struct FailedDelivery {
     pub at_ms: u64,
     #[n(2)]
     pub failure: Failure,
+    /// Whether the worker has handed the message back for the delay of `failure`, which is then not recorded.
+    #[cbor(n(3), skip_if = "crate::encoding::is_false")]
+    pub is_deferral: bool,
+}
+
+impl Lease {
+    /// The time since the grant, in milliseconds. A failover restarts the latest extension.
+    pub fn age_ms(&self, now: Monotonic) -> u64 {
+        self.total_ms.saturating_sub(self.deadline.ms_since(now))
+    }
 }
 
 impl FailedDelivery {

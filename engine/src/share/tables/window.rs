@@ -17,6 +17,7 @@ use corelog_base::paged_map::PagedMap;
 use hashbrown::HashMap;
 
 use super::entry::{FailedDelivery, KeyHash, Lease, Origin, Phase, Row};
+use super::offsets::Offsets;
 use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::time::Monotonic;
 
@@ -290,20 +291,28 @@ impl Window {
         deadlines.map(|(_, grant)| &self.grants[grant].lease)
     }
 
-    /// The ascending offsets of the rows whose lease `is_selected`.
-    pub fn leased_offsets(&self, is_selected: impl Fn(&Lease) -> bool) -> Vec<u64> {
-        let mut offsets = Vec::new();
-        for (id, grant) in self
+    /// The leases that are selected, each with the rows that have its terms.
+    pub fn grants(&self, is_selected: impl Fn(&Lease) -> bool) -> Vec<(Lease, Offsets)> {
+        let selected = self
             .grants
             .iter()
-            .filter(|(_, grant)| is_selected(&grant.lease))
-        {
+            .filter(|(_, grant)| is_selected(&grant.lease));
+        let with_rows = selected.map(|(id, grant)| {
             let status = |offset: &u64| self.slots.get(*offset).map(|slot| slot.status);
-            let all = grant.offsets.iter().copied();
-            offsets.extend(all.filter(|offset| status(offset) == Some(Status::Leased(*id))));
-        }
+            let mut offsets = grant.offsets.clone();
+            offsets.retain(|offset| status(offset) == Some(Status::Leased(*id)));
+            offsets.sort_unstable();
+            offsets.dedup();
+            (grant.lease, offsets.into_iter().collect())
+        });
+        with_rows.collect()
+    }
+
+    /// The ascending offsets of the rows whose lease `is_selected`.
+    pub fn leased_offsets(&self, is_selected: impl Fn(&Lease) -> bool) -> Vec<u64> {
+        let grants = self.grants(is_selected);
+        let mut offsets = Vec::from_iter(grants.iter().flat_map(|(_, offsets)| offsets.iter()));
         offsets.sort_unstable();
-        offsets.dedup();
         offsets
     }
 

@@ -248,7 +248,7 @@ async fn settle<B: DeserializeOwned + 'static>(
     context.service.require_group(GroupAccess::Read, group)?;
     let SettleRequest { receipts, outcome } = context.parse(validate).await?;
     let service = &context.service;
-    let chunk = if matches!(outcome, Outcome::Nack(_)) {
+    let chunk = if outcome.needs_copy() {
         NACKS_MAX
     } else {
         receipts.len()

@@ -2,7 +2,9 @@ use corelog_batch::headers;
 
 use super::*;
 use crate::limits::DELAY_MS_MAX;
-use crate::share::{ConsumerFailure, LeaseId, SessionEnd, SessionId, SessionLeases};
+use crate::share::{
+    ConsumerFailure, LeaseId, Renewal, Renewed, SessionEnd, SessionId, SessionLeases,
+};
 
 const STALE: Result<Settled, Rejection> = Err(Rejection::StaleReceipt);
 
@@ -234,4 +236,90 @@ fn consumer_group_dead_letters_an_offset_once() {
         world.fail_over();
     }
     assert_eq!(world.dead_offsets(), [0, 1, 0]);
+}
+
+#[test]
+fn deferred_message_waits_with_its_key_and_uses_no_attempt() {
+    for contract in [Contract::DeadLetter, Contract::PauseKey] {
+        let mut world = World::new(contract);
+        world.policy.attempts_max = 2;
+        world.publish("a");
+        for attempt in [1, 1, 1, 1, 2, 2, 2] {
+            let [delivery] = world.expect([0]);
+            assert_eq!(delivery.attempt, attempt);
+            let fails = world.status().totals.delivered == 4;
+            let failure = nack(ErrorClass::Transient, Some(5_000));
+            world.settle(
+                [&delivery],
+                if fails {
+                    failure
+                } else {
+                    Outcome::Defer(5_000)
+                },
+            );
+            world.fail_over();
+            world.sleep(4_999);
+            world.expect([]);
+            assert_eq!(world.paused().len(), usize::from(contract.is_ordered()));
+            world.sleep(1);
+        }
+        world.publish("a");
+        assert_eq!(world.drain(Outcome::Ack), [0, 1]);
+        assert_eq!(
+            (world.status().totals.nacked, world.dead_offsets()),
+            (1, vec![])
+        );
+    }
+}
+
+#[test]
+fn retries_of_a_key_or_of_all_keys_become_due_on_request() {
+    let mut world = World::new(Contract::PauseKey);
+    world.publish("abca");
+    let held = world.expect([0, 1, 2]);
+    world.settle(&held[..2], nack(ErrorClass::Transient, Some(3_600_000)));
+    world.settle(&held[2..], Outcome::Defer(3_600_000));
+    for (key, count, expected) in [
+        (Some("x"), 0, vec![]),
+        (Some("b"), 1, vec![1]),
+        (None, 2, vec![0, 2, 3]),
+    ] {
+        let action =
+            ShareAction::RetryNow(key.map(|key| key.as_bytes().to_vec().into()), Offset::ZERO);
+        assert_eq!(
+            world.handle(action),
+            Ok(ShareResponse::RetryNow((count, None)))
+        );
+        world.fail_over();
+        assert_eq!(world.drain(Outcome::Ack), expected);
+    }
+}
+
+#[test]
+fn renewal_extends_the_leases_of_one_session_up_to_an_age() {
+    let mut world = World::new(Contract::PauseKey);
+    world.policy.lease_total_ms_max = 10 * LEASE_MS;
+    world.publish("ab");
+    world.use_session(1);
+    world.expect([0, 1]);
+    world.publish("c");
+    world.use_session(2);
+    let other = world.expect([2]);
+    let renewal = Renewal {
+        session: SessionId(1),
+        lease_ms: LEASE_MS as u32,
+        age_ms_max: 2 * LEASE_MS,
+    };
+    for (extended, expiring) in [(2, 0), (2, 0), (0, 2)] {
+        world.sleep(LEASE_MS - 1);
+        let renewed = Renewed { extended, expiring };
+        assert_eq!(
+            world.handle(ShareAction::Renew(renewal)),
+            Ok(ShareResponse::Renew(renewed))
+        );
+    }
+    assert_eq!(world.status().totals.leases_expired, 1);
+    assert_eq!(world.try_settle(&other[0], Outcome::Ack), STALE);
+    world.sleep(1);
+    assert_eq!(world.status().totals.leases_expired, 3);
 }

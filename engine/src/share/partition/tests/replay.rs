@@ -121,9 +121,10 @@ impl Workload {
                     nack(ErrorClass::Transient, Some(0)),
                     reject(),
                     Outcome::Return,
+                    Outcome::Defer(500),
                     Outcome::Extend(100),
                 ];
-                let outcome = outcomes.get(rng.below(12) as usize).cloned();
+                let outcome = outcomes.get(rng.below(13) as usize).cloned();
                 self.settle(&delivery, outcome.unwrap_or(Outcome::Ack));
             }
             50..58 => world.advance_clock(rng.skewed(3_000)),
@@ -143,6 +144,7 @@ impl Workload {
             }
             62 => world.is_congested = rng.one_in(4),
             63 => world.run(),
+            68 => _ = world.handle(ShareAction::RetryNow(None, Offset::ZERO)),
             66 if rng.one_in(4) => world.finalize_upgrade(),
             67 => world.policy.backoff_ms = rng.pick(&[100, 1_000]),
             65 if self.changes_contract => {
