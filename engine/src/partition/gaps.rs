@@ -13,7 +13,7 @@ use alloc::vec::Vec;
 use core::ops::Range;
 
 use bytes::Bytes;
-use corelog_batch::{BatchHeader, assemble, batches, decompress, record_refs};
+use corelog_batch::{BatchHeader, Codec, HEADER_BYTES, assemble, batches, decompress, record_refs};
 use minicbor::{Decode, Encode};
 
 use crate::ids::{LeaderEpoch, Offset, PartitionId};
@@ -38,7 +38,8 @@ pub struct NextRecord {
     /// There is nothing to receive from the requested offset up to this one.
     #[n(1)]
     pub offset: Offset,
-    /// The first timestamp of the batch with the next record, in milliseconds since the Unix epoch, if one was found.
+    /// The timestamp of the next record, in milliseconds since the Unix epoch, if one was found. If its batch is large or
+    /// compressed, this is the timestamp of the batch's first record.
     #[n(2)]
     pub timestamp_ms: Option<i64>,
     /// Whether the search has reached a record or the end of the readable offsets. If not, repeat it from `offset`.
@@ -96,7 +97,7 @@ impl Scanner {
                 match self.has_record_from(&header, &batch, next.offset) {
                     None => return next,
                     Some(true) => {
-                        next.timestamp_ms = Some(first_timestamp_ms(&header));
+                        next.timestamp_ms = Some(timestamp_ms(&header, &batch, next.offset));
                         next.is_final = true;
                         return next;
                     }
@@ -146,12 +147,18 @@ pub(crate) fn outline(header: BatchHeader, offset: Offset) -> Option<Bytes> {
     suffices.then(|| assemble(header, core::iter::empty()))
 }
 
-fn first_timestamp_ms(header: &BatchHeader) -> i64 {
+fn timestamp_ms(header: &BatchHeader, batch: &[u8], offset: Offset) -> i64 {
     if header.attributes.is_log_append_time() {
-        header.max_timestamp_ms
-    } else {
-        header.base_timestamp_ms
+        return header.max_timestamp_ms;
     }
+    let body = batch
+        .get(HEADER_BYTES..)
+        .filter(|_| matches!(header.codec(), Ok(Codec::None)));
+    let mut records = record_refs(header, body.unwrap_or_default()).map_while(Result::ok);
+    let next = records.find(|record| record.offset(header) >= offset.to_wire());
+    next.map_or(header.base_timestamp_ms, |record| {
+        record.timestamp_ms(header)
+    })
 }
 
 #[derive(Debug)]

@@ -221,26 +221,6 @@ async fn read_from(
     }
 }
 
-/// Reads the first message at or after `offset` without waiting.
-pub(crate) async fn read_next(
-    context: &RequestContext,
-    id: PartitionId,
-    offset: Offset,
-) -> ReadResult {
-    let request = FetchRequest::single_message(Isolation::ReadUncommitted);
-    let planned = plan_one("", id, offset);
-    let now = context.shard.now().monotonic;
-    read_visible(
-        context,
-        &request,
-        Consumer::Unknown,
-        &planned,
-        &mut [Ok((id, offset))],
-        now,
-    )
-    .await
-}
-
 /// Reads the batch that contains `offset`, up to its first message from there on. `topic` only labels the result.
 pub(crate) async fn read_one(
     context: &RequestContext,

@@ -1,8 +1,6 @@
 //! Computes a group's lag per partition.
 
-use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use corelog_engine::group::GroupProgress;
 use corelog_engine::ids::{Offset, PartitionId, TopicId};
@@ -14,11 +12,8 @@ use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_net::http::Problem;
 use corelog_net::http::group::{LogStats, PartitionLag};
 use corelog_runtime::tenants::consume_budget;
-use corelog_runtime::timeout;
 use corelog_wire::consumer_protocol::decode_assignment;
-use futures_lite::future::zip;
 
-use crate::fetch::http::read_next;
 use crate::fetch::service::ReadPosition;
 use crate::groups::service::lag::ShareStatuses;
 use crate::groups::service::offsets::Positions;
@@ -28,9 +23,6 @@ use crate::service::Service;
 /// Maximum partitions per request whose oldest unread record is looked up, because each lookup
 /// costs a read. The age of the others is reported as unknown.
 const AGE_LOOKUPS_MAX: usize = 1_000;
-
-/// Ages that are not looked up within this time are also reported as unknown.
-const AGE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Once this many partitions have messages, the lag of the others may include offsets without one.
 const SEARCHED_BACKLOGS_MAX: usize = 64;
@@ -79,16 +71,13 @@ pub(crate) async fn partition_lags(
     let logs = service.partitions().describe(offsets.keys()).await;
     let mut lags = combine(&offsets, &shares, logs);
     skip_to_starts(&mut lags, progress);
-    skip_empty_offsets(service, group, &mut lags).await;
+    skip_empty_offsets(service, group, AGE_LOOKUPS_MAX, &mut lags).await;
     exclude_deleted_voids(service, &mut lags).await;
     let net_rate = net_rate(service, group, &lags).await;
-    let mut timestamps = oldest_unread_timestamps(context, &lags).await;
+
     let mut named = Vec::with_capacity(lags.len());
-    for (id, mut lag) in lags {
+    for (id, lag) in lags {
         consume_budget().await;
-        if let Ok(stats) = &mut lag.stats {
-            stats.oldest_unread_ms = timestamps.remove(&id).or(stats.oldest_unread_ms);
-        }
         // Ignore the offsets of deleted topics.
         let name =
             service.catalog(|catalog| catalog.topic(id.topic).map(|topic| topic.name.clone()));
@@ -160,7 +149,7 @@ pub(super) async fn combine_exactly(
 ) -> Lags {
     let logs = service.partitions().describe(positions.keys()).await;
     let mut lags = combine(positions, shares, logs);
-    skip_empty_offsets(service, group, &mut lags).await;
+    skip_empty_offsets(service, group, SEARCHED_BACKLOGS_MAX, &mut lags).await;
     lags
 }
 
@@ -200,8 +189,9 @@ fn skip_to_starts(lags: &mut Lags, progress: &GroupProgress) {
     }
 }
 
-/// Excludes the markers and the aborted or compacted records that the group would pass next.
-async fn skip_empty_offsets(service: &Service, group: &str, lags: &mut Lags) {
+/// Excludes the markers and the aborted or compacted records that the group would pass next, and finds the age of what
+/// follows them, until `found_max` partitions have a message.
+async fn skip_empty_offsets(service: &Service, group: &str, found_max: usize, lags: &mut Lags) {
     let mut positions = Vec::new();
     for (&partition, lag) in lags.iter() {
         consume_budget().await;
@@ -211,9 +201,7 @@ async fn skip_empty_offsets(service: &Service, group: &str, lags: &mut Lags) {
             isolation: service.lag().isolation(group, partition),
         }));
     }
-    let found = service
-        .lag()
-        .next_messages(&positions, SEARCHED_BACKLOGS_MAX);
+    let found = service.lag().next_messages(&positions, found_max);
     for (partition, next) in found.await {
         let Some(lag) = lags.get_mut(&partition) else {
             continue;
@@ -221,8 +209,8 @@ async fn skip_empty_offsets(service: &Service, group: &str, lags: &mut Lags) {
         lag.empty_until = Some(next.offset);
         // An operator or a monitor who may not read the record still gets its age, as in the metrics.
         if let Ok(stats) = &mut lag.stats
-            && service.sees_all_tenants()
-            && !service.permits_topic(TopicAccess::Read, partition.topic)
+            && (service.sees_all_tenants()
+                || service.permits_topic(TopicAccess::Read, partition.topic))
         {
             stats.oldest_unread_ms = next.timestamp_ms.and_then(|ms| ms.try_into().ok());
         }
@@ -246,43 +234,6 @@ async fn net_rate(service: &Service, group: &str, lags: &Lags) -> Option<f64> {
         .await?
         .into_iter()
         .try_fold(0.0, |sum, rate| Some(sum + rate?))
-}
-
-/// Returns the timestamp of the oldest unread record of each partition that has one.
-async fn oldest_unread_timestamps(
-    context: &RequestContext,
-    lags: &Lags,
-) -> BTreeMap<PartitionId, u64> {
-    let mut lagging = Vec::new();
-    for (id, lag) in lags {
-        consume_budget().await;
-        if let Some(cursor) = lag.cursor()
-            && lagging.len() < AGE_LOOKUPS_MAX
-            && context.service.permits_topic(TopicAccess::Read, id.topic)
-        {
-            lagging.push((*id, cursor));
-        }
-    }
-    let lagging = RefCell::new(lagging.into_iter());
-    let next = || lagging.borrow_mut().next();
-    let timestamps = RefCell::new(BTreeMap::new());
-    let reader = async || {
-        while let Some((id, offset)) = next() {
-            // An unreadable batch only leaves the age unknown.
-            let read = read_next(context, id, offset).await;
-            if let Some(timestamp_ms) = read
-                .messages
-                .first()
-                .and_then(|message| message.timestamp_ms)
-            {
-                timestamps.borrow_mut().insert(id, timestamp_ms);
-            }
-        }
-    };
-    // Only four reads at a time, because the size of a batch is unknown until it is in memory.
-    let readers = zip(zip(reader(), reader()), zip(reader(), reader()));
-    timeout(AGE_LOOKUP_TIMEOUT, readers).await;
-    timestamps.into_inner()
 }
 
 /// Estimates the size of both tiers. Local records that are already uploaded count once.
