@@ -96,18 +96,18 @@ def printing_rate(corelog, records, *flags):
 
 
 def key_order():
-    """Compares an ordered share group with a consumer group that reads the same messages with the same client."""
-    header("`consume`, messages per second", "consumer group", "ordered share group", "ratio")
-    for keys, record_bytes, records in ((1, 100, 100_000), (10_000, 100, 300_000), (10_000, 1_000, 300_000)):
-        records //= 10 if ARGUMENTS.quick else 1
-        with start_corelog(zones=ARGUMENTS.zones) as corelog:
-            corelog.call("topics", name="load", partitions=queues.PARTITIONS, settings=KEY_ORDER)
-            load(corelog.bootstrap, "publish", records=records, keys=keys, record_bytes=record_bytes)
-            rounds = [(printing_rate(corelog, records), printing_rate(corelog, records, "--share")) for _ in range(3)]
-        plain, shared = map(statistics.median, zip(*rounds))
-        target, is_met = ("10,000 a second", shared >= 10_000) if keys == 1 else ("0.5", shared >= plain / 2)
-        row(f"{keys:,} {'key' if keys == 1 else 'keys'}, {record_bytes:,} bytes", f"{plain:,.0f}", f"{shared:,.0f}",
-            f"{shared / plain:.2f}", target=target, is_met=is_met)
+    """Compares an ordered share group with an unordered one that reads the same messages with the same client."""
+    header("`consume --share`, messages per second", "unordered", "ordered", "ratio")
+    for keys, record_bytes in ((100, 1_000), (10_000, 1_000), (1_000_000, 1_000), (10_000, 100)):
+        records, rates = 30_000 if ARGUMENTS.quick else 300_000, []
+        for settings in ({}, KEY_ORDER):
+            with start_corelog(zones=ARGUMENTS.zones) as corelog:
+                corelog.call("topics", name="load", partitions=queues.PARTITIONS, settings=settings)
+                load(corelog.bootstrap, "publish", records=records, keys=keys, record_bytes=record_bytes)
+                rates.append(statistics.median(printing_rate(corelog, records, "--share", "--concurrency=500") for _ in range(3)))
+        plain, ordered = rates
+        row(f"{keys:,} keys, {record_bytes:,} bytes", f"{plain:,.0f}", f"{ordered:,.0f}",
+            f"{ordered / plain:.2f}", target="0.7", is_met=ordered >= 0.7 * plain)
 
 
 @contextlib.contextmanager
