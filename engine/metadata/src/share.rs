@@ -206,9 +206,10 @@ pub struct DeadLetterFilter {
 }
 
 /// The class of a failed attempt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub enum ErrorClass {
     /// A retry may succeed.
+    #[default]
     #[n(0)]
     Transient,
     /// The message is dead-lettered without a retry.

@@ -108,7 +108,7 @@ impl StageTimes {
 }
 
 /// A read over partitions of one core.
-#[derive(Clone, Debug, Encode, Decode)]
+#[derive(Clone, Debug, Default, Encode, Decode)]
 pub struct Fetch {
     /// The partitions, in the order in which they are served. The caller rotates the order between
     /// requests.

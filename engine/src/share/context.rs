@@ -128,14 +128,9 @@ pub(super) fn single_fetch(
     };
     Fetch {
         partitions: [part].into(),
-        bytes_min: 0,
         bytes_max,
         wait_until,
-        client_zone: None,
-        isolation: Default::default(),
-        reader: None,
-        session: None,
-        watcher: None,
+        ..Fetch::default()
     }
 }
 

@@ -697,7 +697,7 @@ pub struct RedriveProgress {
 }
 
 /// A key or partition that is blocked by a failed, delayed or lost message, or a key that is held for an earlier partition.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct PausedKey {
     /// The key of the failed message. A long key is truncated.
     #[n(0)]
@@ -742,14 +742,7 @@ impl PausedKey {
             key,
             offset: Offset(offset),
             since_ms,
-            attempts: 0,
-            error_class: ErrorClass::Transient,
-            error: String::new(),
-            waiting: 0,
-            retry_at_ms: None,
-            waits_for: None,
-            lost: 0,
-            last_lost: None,
+            ..Self::default()
         }
     }
 }
@@ -760,14 +753,6 @@ impl ShareStatus {
         let next = self.read_offset.max(source.log_start_offset);
         self.unfinished
             .saturating_add(source.high_watermark.get().saturating_sub(next.get()))
-    }
-}
-
-impl LeasedRange {
-    /// Finds the range that contains `offset` among ascending ranges.
-    pub fn find(ranges: &[Self], offset: Offset) -> Option<&Self> {
-        let range = ranges[..ranges.partition_point(|range| range.first <= offset)].last()?;
-        (offset.get().checked_sub(range.first.get())? < u64::from(range.count)).then_some(range)
     }
 }
 

@@ -324,11 +324,7 @@ impl Draining {
 
     /// The source and the cutover offset that the whole partition waits for.
     pub fn stalled_by(&self, state: &State) -> Option<SourcePosition> {
-        if self.blocks_partition(state) {
-            self.obstacle
-        } else {
-            None
-        }
+        self.obstacle.filter(|_| self.blocks_partition(state))
     }
 
     pub fn is_due(&self, state: &State, now: Monotonic) -> bool {

@@ -274,11 +274,7 @@ impl Outbox {
     /// The state for a new intent to `target`.
     fn state_for(&self, target: PartitionId, cx: &ShareContext) -> OutboxState {
         let floor = cx.sequence_floor();
-        let previous = if self.state.generation >= floor {
-            self.state.target
-        } else {
-            None
-        };
+        let previous = self.state.target.filter(|_| self.state.generation >= floor);
         if previous == Some(target) {
             return self.state.clone();
         }

@@ -241,11 +241,7 @@ impl<'a> Selection<'a> {
         let limit = response.min(self.response_limit()).div_ceil(SPLIT_FACTOR);
         // The limit applies to each core, so a response of many cores can be large with one message of each.
         let is_split = limit > 1 || (recipient.spans_cores && self.response_limit() > 1);
-        if is_split {
-            NonZeroU16::new(u16::try_from(limit).unwrap_or(u16::MAX))
-        } else {
-            None
-        }
+        NonZeroU16::new(u16::try_from(limit).unwrap_or(u16::MAX)).filter(|_| is_split)
     }
 
     fn add(&mut self, offset: u64, row: Row, content: Content<'a>, bytes: usize) {

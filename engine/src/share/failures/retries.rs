@@ -101,11 +101,8 @@ fn park(
         &failure.error,
     );
     // A worker that reports a failure has survived the message, so the message is no longer a suspect.
-    history.response_limit = if failure.class == ErrorClass::LeaseExpired {
-        lease.response_limit
-    } else {
-        None
-    };
+    let has_expired = failure.class == ErrorClass::LeaseExpired;
+    history.response_limit = lease.response_limit.filter(|_| has_expired);
     if delivery.is_shared_expiry() && !delivery.is_excused() {
         let earlier = history.shared_expiries.map_or(0, NonZeroU8::get);
         history.shared_expiries = NonZeroU8::new(earlier.saturating_add(1));
@@ -379,11 +376,7 @@ pub fn report(
         return Ok(Settled::Duplicate);
     }
     let is_at_limit = state.finished.len() >= cx.settings.reported_offsets_max;
-    let evicted = if is_at_limit {
-        state.finished.first().copied()
-    } else {
-        None
-    };
+    let evicted = state.finished.first().copied().filter(|_| is_at_limit);
     if evicted.is_some_and(|oldest| offset < oldest.min(failure.committed.0)) {
         // The group has committed past the offset, and an earlier report may have been evicted.
         return Err(Rejection::InvalidRequest);

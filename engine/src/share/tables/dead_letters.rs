@@ -28,14 +28,10 @@ impl DeadLetters {
         self.len() * ENTRY_BYTES
     }
 
-    pub fn get(&self, sequence: u64) -> Option<CopyRef> {
-        self.pending.get(&sequence).map(|(_, copy)| *copy)
-    }
-
     /// The copies of the messages at these source offsets. Those of one message are oldest first.
     pub fn copies_of(&self, offsets: Range<u64>) -> impl DoubleEndedIterator<Item = CopyRef> {
         let entries = self.by_offset.range((offsets.start, 0)..(offsets.end, 0));
-        entries.filter_map(|(_, sequence)| self.get(*sequence))
+        entries.map(|(_, sequence)| self.pending[sequence].1)
     }
 
     pub fn put(&mut self, sequence: u64, offset: u64, copy: CopyRef) {

@@ -19,11 +19,9 @@ use crate::encoding;
 use crate::limits::BATCH_BYTES_MAX;
 use crate::share::message::{History, Message};
 use crate::share::{
-    Contract, ErrorClass, Failure, LISTED_KEY_BYTES_MAX, LeaseId, PausedKey, SessionId,
-    ShareTotals, WorkerId,
+    Contract, ErrorClass, Failure, LISTED_KEY_BYTES_MAX, LeaseId, OutboxEntry, OutboxState,
+    PausedKey, RedriveEntry, RedrivesState, SessionId, ShareTotals, WorkerId,
 };
-use crate::share::{OutboxEntry, OutboxState};
-use crate::share::{RedriveEntry, RedrivesState};
 use crate::time::Monotonic;
 
 /// The first byte of an entry.

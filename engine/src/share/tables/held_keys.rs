@@ -1,4 +1,4 @@
-//! The keys of an added partition that wait for their earlier messages in another partition .
+//! The keys of an added partition that wait for their earlier messages in another partition.
 //!
 //! Like a parked message, a held key blocks its messages from one offset on. They wait in its lane.
 //!
