@@ -324,8 +324,8 @@ fn kind_of(outcome: &Outcome) -> Option<SettlementKind> {
         Outcome::Nack(failure) if failure.class == ErrorClass::Permanent => {
             Some(SettlementKind::Reject)
         }
-        Outcome::Nack(_) | Outcome::Defer(_) => Some(SettlementKind::Release),
-        Outcome::Return => Some(SettlementKind::Return),
+        Outcome::Nack(_) => Some(SettlementKind::Release),
+        Outcome::Return | Outcome::Defer(_) => Some(SettlementKind::Return),
         Outcome::Extend(_) => None,
     }
 }

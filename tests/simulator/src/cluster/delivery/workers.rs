@@ -287,7 +287,7 @@ impl World {
                 holder: first.holder,
                 first: Offset(first.offset),
                 count: range.len() as u32,
-                outcome: outcome(action),
+                outcome: outcome(action, first.offset),
             });
             let recorded = range
                 .iter()
@@ -547,7 +547,7 @@ impl World {
     }
 }
 
-fn outcome(action: Action) -> share::Outcome {
+fn outcome(action: Action, offset: u64) -> share::Outcome {
     match action {
         Action::Ack | Action::Forge => share::Outcome::Ack,
         Action::Nack(cause, delay_ms) => share::Outcome::Nack(Failure {
@@ -560,6 +560,7 @@ fn outcome(action: Action) -> share::Outcome {
             delay_ms,
         }),
         Action::Extend(ms) => share::Outcome::Extend(ms as u32),
+        Action::Return if offset.is_multiple_of(2) => share::Outcome::Defer(300),
         Action::Return => share::Outcome::Return,
         Action::EndSession => unreachable!("a session ends with its own request"),
     }
