@@ -12,6 +12,7 @@
 use alloc::collections::VecDeque;
 
 use super::readahead::Readahead;
+use super::retained::Retained;
 use crate::context::{Context, Memory};
 use crate::ids::{Offset, PartitionId};
 use crate::invariants::{Checker, invariant, invariant_eq};
@@ -30,12 +31,13 @@ const ENTRIES_MAX: usize = 1_000_000;
 /// A longer queue keeps the entries of a closed replica until they expire, because a scan would stall the core.
 const SCANNED_ENTRIES_MAX: usize = 1 << 16;
 
-/// The memory of a core that can be reclaimed: tail caches, in arrival order, and readahead.
+/// The memory of a core that can be reclaimed: tail caches, in arrival order, readahead and retained reads.
 #[derive(Debug, Default)]
 pub(super) struct Cache {
     probation: Queue,
     protected: Queue,
     pub readahead: Readahead,
+    pub retained: Retained,
 }
 
 #[derive(Debug, Default)]
@@ -123,16 +125,18 @@ impl Cache {
         while let Some(entry) = self.protected.pop_above(cache_bytes - probation_bytes) {
             entry.evict(partitions, cx.memory);
         }
-        self.evict_tails_for(0, partitions, cx.memory);
+        self.evict_served_for(0, partitions, cx.memory);
     }
 
     /// Evicts the oldest entries until `bytes` fit in the budget or nothing can be evicted.
     pub fn evict_for(&mut self, bytes: usize, partitions: &mut Partitions, memory: &mut Memory) {
-        self.evict_tails_for(bytes, partitions, memory);
+        self.evict_served_for(bytes, partitions, memory);
         while !memory.fits(bytes) && self.readahead.evict_oldest(memory) {}
     }
 
-    fn evict_tails_for(&mut self, bytes: usize, partitions: &mut Partitions, memory: &mut Memory) {
+    /// Retained reads go first, so that a consumer with a backlog cannot displace those that keep up.
+    fn evict_served_for(&mut self, bytes: usize, partitions: &mut Partitions, memory: &mut Memory) {
+        while !memory.fits(bytes) && self.retained.evict_oldest(memory) {}
         while !memory.fits(bytes)
             && let Some(entry) = self.protected.pop().or_else(|| self.probation.pop())
         {
@@ -144,6 +148,23 @@ impl Cache {
         self.probation.remove_partition(partition);
         self.protected.remove_partition(partition);
         self.readahead.on_closed(partition, memory);
+        self.retained.evict_partition(partition, memory);
+    }
+
+    /// Drops the completed reads of a log, which may have records that its rewrite has removed.
+    pub fn on_rewritten(&mut self, partition: PartitionId, memory: &mut Memory) {
+        self.readahead.on_rewritten(partition, memory);
+        self.retained.evict_partition(partition, memory);
+    }
+
+    pub fn expire_reads(&mut self, cx: &mut Context) {
+        self.readahead.expire(cx);
+        self.retained.expire(cx);
+    }
+
+    /// The part of the memory budget that is reserved for batches from the disk.
+    pub fn read_bytes(&self) -> usize {
+        self.readahead.reserved_bytes() + self.retained.reserved_bytes()
     }
 
     pub fn check_invariants(&self, cache_bytes: usize, checker: &mut Checker) {
@@ -158,5 +179,6 @@ impl Cache {
             "the queues have {cached_bytes} of {cache_bytes} bytes"
         );
         self.readahead.check_invariants();
+        self.retained.check_invariants(checker);
     }
 }

@@ -567,7 +567,7 @@ impl Subsystems {
             self.next_timeout_check = cx.now.plus_ms(TIMEOUT_CHECK_INTERVAL_MS);
             partitions.expire_requests(cx);
             partitions.reopen_failed_logs(cx);
-            cache.readahead.expire(cx);
+            cache.expire_reads(cx);
         }
         if cx.now >= self.next_maintenance {
             self.next_maintenance = cx.now.plus_ms(MAINTENANCE_INTERVAL_MS);
@@ -769,8 +769,7 @@ impl Subsystems {
             PartitionEvent::ShareCursorNeeded => share_cursors.query(id, partitions, cx),
             PartitionEvent::SurveyDue => surveys.enqueue(id),
             PartitionEvent::RewriteAdvanced => cleaner.advance(partitions, cx),
-            // A completed readahead may still have records that the rewrite has removed.
-            PartitionEvent::Rewritten => cache.readahead.on_rewritten(id, cx.memory),
+            PartitionEvent::Rewritten => cache.on_rewritten(id, cx.memory),
             PartitionEvent::SteppedDown | PartitionEvent::LogFailed => {
                 // Waiting consumers would otherwise learn of the leader change only when their fetches time out.
                 fetches.retry_parked(

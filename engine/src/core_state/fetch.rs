@@ -1,7 +1,8 @@
 //! Serves fetches from memory or disk, and parks them until data is available.
 //!
 //! A fetch visits its partitions in request order. It returns whole batches by reference, from the
-//! tail cache, from readahead, or through the sparse index and a direct read.
+//! tail cache, from readahead, or through the sparse index and a direct read. A partial fetch has no readahead, and keeps
+//! its reads instead ([`super::retained`]).
 //!
 //! Invariants:
 //! 1. A pending fetch either has disk reads in flight or is parked, never both.
@@ -21,7 +22,7 @@ use super::readahead::ReservedRead;
 use super::watches::Watches;
 use crate::fairness::{Share, SharedLimit};
 use crate::fetch_interest::total_bytes;
-use crate::ids::{PartitionId, TenantId};
+use crate::ids::{Offset, PartitionId, TenantId};
 use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::{DISK_READ_BYTES_MAX, FETCH_BYTES_MAX};
 use crate::log::{BatchChunks, LogError, ReadId, ReadStatus};
@@ -35,6 +36,9 @@ use crate::time::Monotonic;
 
 /// How long a fetch without data may wait for the remote tier, even beyond its own deadline, in milliseconds.
 const REMOTE_WAIT_MS: u64 = 5_000;
+
+/// The smallest disk read of a partial fetch, in bytes. A read also covers up to an index interval before its first batch.
+const PARTIAL_READ_BYTES_MIN: usize = 64 << 10;
 
 /// The subsystems that a fetch reads from.
 pub(super) struct Sources<'a> {
@@ -80,6 +84,9 @@ struct PendingFetch {
     remote_deadline: Monotonic,
     /// Whether more data of a partition may be loading from the remote tier.
     is_loading: bool,
+    /// Whether the reader of a partial fetch has so much retained data left that no disk read starts. It thus finishes one
+    /// range before the next is read, however many partitions it has.
+    has_retained_backlog: bool,
 }
 
 /// What the sender of a fetch receives.
@@ -105,6 +112,8 @@ fn slot_bytes(slot: &Slot) -> usize {
 struct SlotRead {
     fetch: RequestId,
     index: usize,
+    /// The size limit of the slot.
+    bytes_max: usize,
     reserved_bytes: usize,
 }
 
@@ -175,6 +184,7 @@ impl Fetches {
             deadline: fetch.wait_until,
             remote_deadline: cx.now.plus_ms(REMOTE_WAIT_MS),
             is_loading: false,
+            has_retained_backlog: false,
             complete_early: cx.env.is_stopping || fetch.watcher.is_some(),
             fetch,
             purpose,
@@ -193,6 +203,7 @@ impl Fetches {
         state.spare_bytes = state.fetch.bytes_max.min(FETCH_BYTES_MAX);
         state.started_at = cx.now;
         state.is_loading = false;
+        state.has_retained_backlog = state.retained_bytes(sources, cx.now) > state.spare_bytes / 2;
         state.slots.reserve(state.fetch.partitions.len());
         for index in 0..state.fetch.partitions.len() {
             let slot = self.serve_partition(&mut state, index, sources, cx);
@@ -285,6 +296,10 @@ impl Fetches {
             return state.local_result(index, replica, chunks);
         }
         let bytes_max = bytes_max.min(DISK_READ_BYTES_MAX);
+        if requested.is_partial() {
+            let read_bytes_min = (!state.has_retained_backlog).then_some(PARTIAL_READ_BYTES_MIN);
+            return self.serve_partial(state, index, bytes_max, read_bytes_min, sources, cx);
+        }
         let readahead = &mut sources.cache.readahead;
         let Some(read) = readahead.take(partition, offset, bytes_max) else {
             return self.serve_from_disk(state, index, bytes_max, sources, cx);
@@ -292,6 +307,40 @@ impl Fetches {
         let chunks = self.attach_read(state, index, bytes_max, read, cx)?;
         readahead.start(replica, &chunks, bytes_max, cx);
         state.local_result(index, replica, chunks)
+    }
+
+    /// Serves a partial fetch from the retained reads. If those end before `bytes_max`, first continues them with a disk
+    /// read of at least `read_bytes_min`, if that is given.
+    fn serve_partial(
+        &mut self,
+        state: &mut PendingFetch,
+        index: usize,
+        bytes_max: usize,
+        read_bytes_min: Option<usize>,
+        sources: &mut Sources,
+        cx: &mut CoreContext,
+    ) -> Slot {
+        let requested = state.fetch.partitions[index];
+        let partition = requested.partition;
+        let replica = sources.partitions.expect_open(partition);
+        let retained = &mut sources.cache.retained;
+        let (mut chunks, missing) = retained.read(replica, requested.offset, bytes_max);
+        let end = replica.store.readable_end(state.fetch.isolation);
+        let retained_bytes = total_bytes(&chunks);
+        // Retention or truncation may have removed the offset during an earlier read.
+        let missing = missing.filter(|next| *next < end && replica.store.can_read_committed(*next));
+        if let Some((next, bytes_min)) = missing.zip(read_bytes_min)
+            && let bytes = bytes_min.max(bytes_max - retained_bytes)
+            && let Some(read) = self.start_read(state.tenant, partition, next, bytes, sources, cx)
+        {
+            // Only batches that are not on the disk yet are returned at once.
+            let staged = self.attach_read(state, index, bytes_max, read, cx)?;
+            chunks.extend(staged);
+        } else if retained_bytes > 0 {
+            cx.counters.cache_hits += 1;
+        }
+        state.claim(retained_bytes);
+        state.local_result(index, sources.partitions.expect_open(partition), chunks)
     }
 
     fn serve_from_disk(
@@ -302,39 +351,49 @@ impl Fetches {
         sources: &mut Sources,
         cx: &mut CoreContext,
     ) -> Slot {
+        let requested = state.fetch.partitions[index];
+        let partition = requested.partition;
+        let offset = requested.offset;
+        let Some(read) = self.start_read(state.tenant, partition, offset, bytes_max, sources, cx)
+        else {
+            // Return the other partitions' data. A later pass retries this one.
+            let replica = sources.partitions.expect_open(partition);
+            return Some(Ok(replica.fetched(BatchChunks::new())));
+        };
+        let chunks = self.attach_read(state, index, bytes_max, read, cx)?;
+        state.local_result(index, sources.partitions.expect_open(partition), chunks)
+    }
+
+    /// Returns `None` if the tenant's share or the budget has no memory for the read.
+    fn start_read(
+        &self,
+        tenant: TenantId,
+        partition: PartitionId,
+        offset: Offset,
+        bytes_max: usize,
+        sources: &mut Sources,
+        cx: &mut CoreContext,
+    ) -> Option<ReservedRead> {
         let Sources {
             partitions, cache, ..
         } = sources;
-        let requested = state.fetch.partitions[index];
         // A batch must stay readable even if it is larger than the whole budget.
         let reservation_max = DISK_READ_BYTES_MAX.max(cx.memory.budget.limit_bytes() / 2);
         let reserved_bytes = bytes_max.min(reservation_max);
         // A tenant may always have one read in flight, or it could never read a batch that exceeds its share.
-        let is_within_share = self.read_limit.used(state.tenant) == 0
-            || self.read_limit.fits(state.tenant, reserved_bytes)
+        let is_within_share = self.read_limit.used(tenant) == 0
+            || self.read_limit.fits(tenant, reserved_bytes)
             || !cx.env.image.has_several_tenants();
-        if is_within_share {
-            cache.evict_for(reserved_bytes, partitions, cx.memory);
+        if !is_within_share {
+            return None;
         }
-        let replica = partitions.expect_open(requested.partition);
-        if !is_within_share || cx.memory.budget.reserve(reserved_bytes).is_err() {
-            // Return the other partitions' data. A later pass retries this one.
-            return Some(Ok(replica.fetched(BatchChunks::new())));
-        }
-        let status = replica
-            .store
-            .read_committed(requested.offset, bytes_max, cx);
-        let chunks = self.attach_read(
-            state,
-            index,
-            bytes_max,
-            ReservedRead {
-                status,
-                reserved_bytes,
-            },
-            cx,
-        )?;
-        state.local_result(index, partitions.expect_open(requested.partition), chunks)
+        cache.evict_for(reserved_bytes, partitions, cx.memory);
+        cx.memory.budget.reserve(reserved_bytes).ok()?;
+        let store = &mut partitions.expect_open(partition).store;
+        Some(ReservedRead {
+            status: store.read_committed(offset, bytes_max, cx),
+            reserved_bytes,
+        })
     }
 
     /// Assigns a read and its reservation to a slot. Returns the batches if the read is complete.
@@ -365,6 +424,7 @@ impl Fetches {
                 let slot = SlotRead {
                     fetch: state.id,
                     index,
+                    bytes_max,
                     reserved_bytes,
                 };
                 self.reads.insert(key, slot);
@@ -397,6 +457,17 @@ impl Fetches {
         state.slots[index] = match (sources.partitions.resolve(partition, cx.env), result) {
             // The replica was closed while the read was in flight.
             (Err(rejection), _) => Some(Err(rejection.into())),
+            (Ok(replica), Ok(chunks)) if requested.is_partial() && chunks.len() == 1 => {
+                let retained = &mut sources.cache.retained;
+                retained.insert(replica, chunks[0].clone(), reserved_bytes, cx);
+                // The read may have continued a range that has been evicted since.
+                let is_missing = !retained.contains(replica, requested.offset);
+                let again = is_missing.then_some(PARTIAL_READ_BYTES_MIN);
+                self.serve_partial(&mut state, index, read.bytes_max, again, sources, cx)
+            }
+            (Ok(_), Err(LogError::Oversized { bytes, .. })) if requested.is_partial() => {
+                self.serve_partial(&mut state, index, read.bytes_max, Some(bytes), sources, cx)
+            }
             (Ok(replica), Ok(chunks)) => {
                 // The next fetch could not use a readahead that exceeds its limit.
                 if state.purpose == Purpose::Batches
@@ -658,6 +729,22 @@ impl Fetches {
 impl PendingFetch {
     fn partitions(&self) -> impl Iterator<Item = PartitionId> {
         self.fetch.partitions.iter().map(|wanted| wanted.partition)
+    }
+
+    /// The size of the retained batches that the reader of a partial fetch has yet to process.
+    fn retained_bytes(&self, sources: &mut Sources, now: Monotonic) -> usize {
+        let requested = self.fetch.partitions.iter();
+        let mut bytes = 0;
+        for requested in requested.take_while(|requested| requested.is_partial()) {
+            if let Some(replica) = sources.partitions.get(requested.partition)
+                && replica.store.can_read_committed(requested.offset)
+                && requested.offset < replica.store.readable_end(self.fetch.isolation)
+            {
+                let retained = &mut sources.cache.retained;
+                bytes += retained.on_fetch(replica, requested.offset, now);
+            }
+        }
+        bytes
     }
 
     /// The result for batches from the local log.

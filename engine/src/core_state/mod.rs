@@ -9,7 +9,7 @@
 //! | [`fetch`] | Fetches that wait for records or disk reads. |
 //! | [`watches`] | The partitions whose new records are reported to the cores of consumers. |
 //! | [`lookups`] | Timestamp lookups that are in flight or queued. |
-//! | [`cache`] | The eviction order of the tail caches, and [`readahead`] buffers. |
+//! | [`cache`] | The eviction order of the tail caches, [`readahead`] buffers, and the [`retained`] reads of HTTP fetches. |
 //! | [`host`] | The internal logs that this core leads, with their state machines. |
 //! | [`coordinators`] | A host of group coordinators, and the limits that they share. |
 //! | [`shares`] | A host of retry logs, and the fetches that wait for them. |
@@ -48,6 +48,7 @@ mod placements;
 mod producers;
 mod readahead;
 mod required_files;
+mod retained;
 mod scrubber;
 mod earlier_urls;
 mod share_cursors;
@@ -474,7 +475,7 @@ impl CoreState {
         &mut self.resources.memory.budget
     }
 
-    /// Reserves `bytes` of the budget, evicting tail cache and readahead entries if necessary.
+    /// Reserves `bytes` of the budget, evicting cached batches if necessary.
     ///
     /// # Errors
     /// [`Rejection::Overloaded`] if the bytes still do not fit.
@@ -502,9 +503,9 @@ impl CoreState {
         self.resources.memory.tail_bytes()
     }
 
-    /// Bytes of the memory budget reserved for readahead.
+    /// Bytes of the memory budget reserved for readahead and retained reads.
     pub fn readahead_bytes(&self) -> usize {
-        self.subsystems.cache.readahead.reserved_bytes()
+        self.subsystems.cache.read_bytes()
     }
 
     /// Disk space allocated ahead of the logs' data that counts against the preallocation budget, in bytes.

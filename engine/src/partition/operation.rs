@@ -194,7 +194,7 @@ pub struct FetchPartition {
     /// The fetch offset. The entire batch that contains it is returned.
     #[n(1)]
     pub offset: Offset,
-    /// Maximum number of bytes from this partition.
+    /// Maximum number of bytes from this partition, or [`Self::PARTIAL`].
     #[n(2)]
     pub bytes_max: usize,
     /// The current leader epoch according to the client, if provided (KIP-320).
@@ -206,6 +206,17 @@ pub struct FetchPartition {
     /// Whether an offset below the log start stands for the log start, instead of being an error.
     #[cbor(n(5), skip_if = "crate::encoding::is_false")]
     pub skips_deleted: bool,
+}
+
+impl FetchPartition {
+    /// The `bytes_max` of a reader that counts records, and so may use only a part of the response and ask for the rest
+    /// again. Only the limit of the whole fetch applies. A Kafka client cannot send this value.
+    pub const PARTIAL: usize = u32::MAX as usize;
+
+    /// Whether the size limit is [`Self::PARTIAL`].
+    pub fn is_partial(&self) -> bool {
+        self.bytes_max == Self::PARTIAL
+    }
 }
 
 /// One partition of a fetch response.

@@ -1,5 +1,6 @@
 //! Black-box tests of the HTTP API as specified in `docs/http.md`, including malformed requests.
 
+mod backlog;
 mod console;
 mod errors;
 mod forwarding;

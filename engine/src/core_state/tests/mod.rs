@@ -31,6 +31,7 @@ mod cache_eviction;
 mod regions;
 mod replication;
 mod resets;
+mod retained;
 mod retention;
 mod shutdown;
 mod opt_in;

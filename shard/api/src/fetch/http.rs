@@ -181,7 +181,7 @@ async fn read_from(
     let entry = |part: &PlannedFetch, (partition, offset)| FetchPartition {
         partition,
         offset,
-        bytes_max: request.bytes_max,
+        bytes_max: FetchPartition::PARTIAL,
         leader_epoch: None,
         last_fetched_epoch: None,
         skips_deleted: part.start == FetchStart::Earliest,
