@@ -1,6 +1,7 @@
 //! `publish`: publishes each argument or input line as a record, or a whole file as one record.
 
 mod lines;
+mod window;
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -22,6 +23,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use self::lines::{Text, find};
+use self::window::Window;
 use super::record_format::unescape;
 use super::spool::temporary_file;
 use super::{Bootstrap, check_own_topic};
@@ -229,6 +231,13 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
         codec: arguments.compression,
         ..ProducerSettings::default()
     };
+    // A transaction stores nothing after a failure, and a single message has no successor.
+    let is_single = arguments.payload_file.is_some() || messages.len() == 1;
+    let window = if is_single || arguments.transactional_id.is_some() {
+        None
+    } else {
+        Window::of_topic(&mut client, arguments.topic(), arguments.batch_bytes).await
+    };
     let mut transactional;
     let sink = match &arguments.transactional_id {
         None => Sink::Plain(Producer::start(client, settings)),
@@ -262,7 +271,10 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
             ..ProducerRecord::to(arguments.topic())
         },
         arguments,
+        output,
+        stop: &stop,
         sink,
+        window,
         deliveries: VecDeque::new(),
         summary: Summary::default(),
         first_failure: None,
@@ -270,7 +282,7 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
     };
     let read = async {
         if let Some(path) = &arguments.payload_file {
-            return publisher.publish_file(path, output).await;
+            return publisher.publish_file(path).await;
         }
         if messages.is_empty() {
             return publisher.read_lines(source).await;
@@ -287,7 +299,7 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
         read = read => read.map(|()| true),
     };
     // Wait for the enqueued records even if reading failed.
-    publisher.drain(&stop, output).await?;
+    publisher.drain().await;
     publisher.bar.finish_and_clear();
     if let Sink::Transaction(transaction) = publisher.sink {
         let first_failure = publisher.first_failure.map(Failure::new);
@@ -436,7 +448,11 @@ struct Publisher<'a> {
     arguments: &'a PublishArguments,
     /// The fields that all records share.
     template: ProducerRecord<'a>,
+    output: &'a Output,
+    stop: &'a StopRequest,
     sink: Sink<'a>,
+    /// `None` if a line may be stored although an earlier one has failed.
+    window: Option<Window>,
     /// Outstanding deliveries, in input order.
     deliveries: VecDeque<Delivery>,
     summary: Summary,
@@ -445,7 +461,7 @@ struct Publisher<'a> {
 }
 
 impl Publisher<'_> {
-    async fn publish_file(&mut self, path: &Path, output: &Output) -> Result<(), Failure> {
+    async fn publish_file(&mut self, path: &Path) -> Result<(), Failure> {
         let owned = path.to_owned();
         let file = spawn_blocking(move || open_payload(&owned)).await;
         let file = file.unwrap_or_else(|error| Err(error.into()));
@@ -476,7 +492,7 @@ impl Publisher<'_> {
             }
             let notice = "waiting for the upload: the brokers or the object store have not accepted the payload yet \
                           (see `corelog cluster health` and the brokers' logs); press Ctrl-C to abort";
-            self.bar.suspend(|| output.note(notice));
+            self.bar.suspend(|| self.output.note(notice));
             std::future::pending().await
         };
         let enqueued = tokio::select! {
@@ -524,6 +540,8 @@ impl Publisher<'_> {
             }
             partial_line.extend_from_slice(rest);
             self.collect_outcomes();
+            // The producer sends while the next chunk is read, which would split the window into two batches.
+            self.close_window().await;
         }
         if !partial_line.is_empty() {
             self.publish_line(&partial_line).await?;
@@ -541,6 +559,17 @@ impl Publisher<'_> {
             value: Some(value).filter(|value| !(arguments.tombstone && value.is_empty())),
             ..self.template
         };
+        while let Some(window) = &mut self.window
+            && !window.try_add(&record)
+        {
+            self.close_window().await;
+        }
+        if let Some(first) = self.window.as_ref().and(self.first_failure.as_ref()) {
+            return Err(Failure::new(format!(
+                "topic {}: {first}; line {number} and the rest were not published, because they would overtake it",
+                arguments.topic()
+            )));
+        }
         let enqueued = on_sink!(self.sink, enqueue(&record));
         let delivery = enqueued
             .map_err(|error| Failure::new(format!("line {number}: {}", error.failure())))?;
@@ -559,9 +588,17 @@ impl Publisher<'_> {
         Ok(())
     }
 
+    /// On an ordered topic, waits for the outcome of the enqueued lines.
+    async fn close_window(&mut self) {
+        if let Some(window) = &mut self.window {
+            window.clear();
+            self.drain().await;
+        }
+    }
+
     /// Waits for outstanding acknowledgments, for at most [`STOP_TIMEOUT`] after a shutdown
     /// request.
-    async fn drain(&mut self, stop: &StopRequest, output: &Output) -> Result<(), Failure> {
+    async fn drain(&mut self) {
         let started_at = Instant::now();
         let mut stop_requested_at = None;
         let mut is_notice_printed = false;
@@ -570,23 +607,23 @@ impl Publisher<'_> {
                 timeout(DRAIN_POLL_INTERVAL, async { on_sink!(self.sink, flush()) }).await;
             self.collect_outcomes();
             if flushed.is_ok() {
-                return Ok(());
+                return;
             }
             if !is_notice_printed && started_at.elapsed() >= DRAIN_NOTICE_DELAY {
                 is_notice_printed = true;
-                output.note(
+                self.output.note(
                     "waiting for acknowledgments: the topic's brokers are not accepting records \
                  (see `corelog attention`); press Ctrl-C to abort",
                 );
             }
-            if stop.is_requested() {
+            if self.stop.is_requested() {
                 let requested_at = stop_requested_at.get_or_insert_with(Instant::now);
                 if requested_at.elapsed() >= STOP_TIMEOUT {
                     self.summary.unknown += self.summary.records - self.summary.completed();
                     self.first_failure.get_or_insert_with(|| {
                         String::from("interrupted while waiting for acknowledgment")
                     });
-                    return Ok(());
+                    return;
                 }
             }
         }

@@ -355,6 +355,8 @@ rejections! {
     MirrorConflict, 42, 409, "mirror_conflict", Never, "the topic does not mirror this source, or the batches do not start at its log end offset; describe the topic and continue from there";
     /// The topic was modified after the client read it.
     TopicChanged, 42, 412, "topic_changed", AfterRefresh, "the topic was modified after it was read; read it again and retry";
+    /// An HTTP publish to an ordered topic has a failed message that this one must follow. Nothing was appended.
+    EarlierMessageFailed, 45, 409, "earlier_message_failed", Never, "the topic is ordered, and an earlier message of the request with this key or partition has failed; publish this one again after that one";
 }
 
 impl Rejection {

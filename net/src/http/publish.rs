@@ -10,7 +10,8 @@
 //! With a producer id, a rejected message
 //! leaves a sequence gap, so all later messages for that partition in the request are rejected with
 //! `out_of_order_sequence_number`. Otherwise, a producer that is new to the partition could start
-//! after the gap.
+//! after the gap. In an ordered topic, the later messages of a failed message's key are rejected with
+//! `earlier_message_failed`. So are those of its partition, under `corelog.order=partition` or if a whole batch has failed.
 //!
 //! The response has one entry per message, in request order. Its `status` is `stored`, `duplicate` (a
 //! duplicate of a stored message), `rejected` (not stored; see `error`) or `unknown` (possibly

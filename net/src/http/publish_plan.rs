@@ -8,6 +8,7 @@
 //!    is included after a rejected message for the same partition.
 //! 4. No batch exceeds the topic's limit, measured as in the engine.
 //!    The engine therefore never rejects a batch because of one oversized message.
+//! 5. In an ordered topic, no message is included after a rejected message that it must follow.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +27,7 @@ use corelog_batch::{
 use corelog_engine::ids::{PartitionIndex, Producer, Sequence};
 use corelog_engine::metadata::slots::KeyRouting;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::share::Contract;
 use corelog_engine::time::Wall;
 
 use super::body::{BytesFieldError, DecodedField, decode_bytes_field};
@@ -44,6 +46,8 @@ pub struct PublishContext {
     pub partitions: NonZeroU32,
     /// How the topic places and checks keys, unless it only places them with murmur2.
     pub routing: Option<KeyRouting>,
+    /// The topic's `corelog.order`.
+    pub order: Contract,
     /// The topic's maximum batch size, in bytes.
     pub batch_bytes_max: usize,
     /// Whether every message must have a key, because the topic is compacted or has a deduplication window.
@@ -183,6 +187,7 @@ fn plan_indexed<'m>(
     producer: Option<Producer>,
 ) -> Result<PublishPlan, Problem> {
     let mut partitions = BTreeMap::new();
+    let mut gaps = Gaps::default();
     let mut plan = PublishPlan {
         batches: Vec::new(),
         messages: Vec::with_capacity(messages.size_hint().0),
@@ -193,13 +198,18 @@ fn plan_indexed<'m>(
             .map_err(|error| Problem::invalid(format!("message {index}: {error}")))?;
         let writer: &mut PartitionWriter = partitions.entry((topic, record.partition)).or_default();
         writer.topic = topic;
-        let rejection = match check_record(&record, context) {
+        // With a producer id, the gap in the sequence rejects the rest of the partition.
+        let earlier = || gaps.check(topic, &record).filter(|_| !writer.has_gap);
+        let rejection = match check_record(&record, context).or_else(earlier) {
             Some(rejection) => {
                 writer.has_gap |= producer.is_some();
                 Some(rejection)
             }
             None => writer.append(&record, index, producer, context, &mut plan.batches),
         };
+        if rejection.is_some() {
+            gaps.insert(topic, &record, context.order, index);
+        }
         plan.messages.push(PlannedMessage {
             partition: PartitionIndex(record.partition),
             message_id: record.message_id.into_owned(),
@@ -211,6 +221,44 @@ fn plan_indexed<'m>(
         writer.finish(partition, &mut plan.batches);
     }
     Ok(plan)
+}
+
+/// The first rejected message of each key and partition whose order matters (invariant 5), by the position of its topic.
+#[derive(Default)]
+struct Gaps {
+    keys: BTreeMap<usize, BTreeMap<Vec<u8>, u32>>,
+    partitions: BTreeMap<(usize, u32), u32>,
+}
+
+impl Gaps {
+    fn insert(&mut self, topic: usize, record: &Record<'_>, order: Contract, index: u32) {
+        if order == Contract::PausePartition {
+            let partition = (topic, record.partition);
+            self.partitions.entry(partition).or_insert(index);
+        }
+        // Under `version`, a message that is published again would count as newer than its successors.
+        if order != Contract::DeadLetter
+            && let Some(key) = record.key.as_deref()
+        {
+            let keys = self.keys.entry(topic).or_default();
+            keys.entry(key.to_vec()).or_insert(index);
+        }
+    }
+
+    fn check(&self, topic: usize, record: &Record<'_>) -> Option<DetailedRejection> {
+        let of_key = || self.keys.get(&topic)?.get(record.key.as_deref()?);
+        let (shared, index) = match self.partitions.get(&(topic, record.partition)) {
+            Some(index) => ("partition", index),
+            None => ("key", of_key()?),
+        };
+        let detail = format!(
+            "the topic is ordered, and message {index} of this {shared} was rejected; publish this one again after that one"
+        );
+        Some(DetailedRejection::new(
+            Rejection::EarlierMessageFailed,
+            detail,
+        ))
+    }
 }
 
 /// A decoded message.

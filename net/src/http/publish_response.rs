@@ -90,7 +90,7 @@ pub fn publish_response(
     HttpResponse::json(200, &body)
 }
 
-/// The error of each message, in request order.
+/// The error of each message, in request order, except those that only result from another.
 fn rejections(
     plan: &PublishPlan,
     outcomes: &[Result<Published, Rejection>],
@@ -105,6 +105,7 @@ fn rejections(
             rejections[index as usize] = outcome.as_ref().err().copied();
         }
     }
+    rejections.retain(|rejection| *rejection != Some(Rejection::EarlierMessageFailed));
     rejections
 }
 

@@ -20,7 +20,9 @@ use corelog_net::http::publish::PublishBody;
 use corelog_net::http::redrives::{validate_correction, validate_discard, validate_redrive};
 use corelog_net::http::reset::validate_reset;
 use corelog_net::http::search::validate_search;
-use corelog_net::http::share::{validate_ack, validate_extend, validate_nack};
+use corelog_net::http::share::{
+    validate_ack, validate_extend, validate_nack, validate_renew, validate_return,
+};
 use corelog_net::http::single_message::MessageFormat;
 use corelog_net::http::tenants::{
     validate_new_tenant, validate_quota_rule, validate_quotas, validate_tenant_change,
@@ -286,6 +288,8 @@ fn message_operations(body: &[u8]) {
     check_rejection(&parse_body(body).and_then(validate_ack));
     check_rejection(&parse_body(body).and_then(validate_nack));
     check_rejection(&parse_body(body).and_then(validate_extend));
+    check_rejection(&parse_body(body).and_then(validate_return));
+    check_rejection(&parse_body(body).and_then(validate_renew));
     check_rejection(&parse_body(body).and_then(validate_dead_letter));
     check_rejection(&parse_body(body).and_then(validate_redrive));
     check_rejection(&parse_body(body).and_then(validate_correction));
@@ -304,6 +308,7 @@ fn publish(body: &[u8]) {
     let Ok(parsed) = parsed else { return };
     let context = PublishContext {
         routing: None,
+        order: corelog_engine::share::Contract::PauseKey,
         partitions: NonZeroU32::MIN.saturating_add(2),
         batch_bytes_max: 1 << 20,
         requires_keys: false,

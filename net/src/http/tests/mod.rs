@@ -16,6 +16,7 @@ use std::num::NonZeroU32;
 use bytes::Bytes;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef, stamp};
 use corelog_engine::limits::{BATCH_BYTES_DEFAULT, TIMESTAMP_AHEAD_MS_DEFAULT};
+use corelog_engine::share::Contract;
 use corelog_engine::time::Wall;
 use serde_json::Value;
 
@@ -26,6 +27,7 @@ const NOW_MS: u64 = 1_700_000_000_000;
 fn context() -> PublishContext {
     PublishContext {
         routing: None,
+        order: Contract::DeadLetter,
         partitions: NonZeroU32::new(4).unwrap(),
         batch_bytes_max: BATCH_BYTES_DEFAULT,
         requires_keys: false,

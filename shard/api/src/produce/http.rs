@@ -12,6 +12,7 @@ use corelog_batch::payload::PayloadRef;
 use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::Published;
+use corelog_engine::share::Contract;
 use corelog_net::http::publish::PublishBody;
 use corelog_net::http::publish::{batch_overhead_bytes, message_too_large};
 use corelog_net::http::{
@@ -241,6 +242,27 @@ fn awaits_cutover(outcome: &Result<Published, Rejection>, planned: &PublishConte
     }
 }
 
+/// The error of the unsent batches that follow one with this outcome in its partition, or `None` if they may be sent.
+fn error_of_successors(
+    outcome: &Result<Published, Rejection>,
+    planned: &PublishContext,
+) -> Option<Rejection> {
+    match *outcome.as_ref().err()? {
+        // The batch is stored.
+        Rejection::DuplicateSequence => None,
+        // These concern the partition, and its batches are repeated together.
+        rejection @ (Rejection::SlotPaused
+        | Rejection::NotLeader
+        | Rejection::UnknownTopicOrPartition
+        | Rejection::WrongPartition
+        | Rejection::PartitionerConflict(_)
+        | Rejection::PartitionerUndecided
+        | Rejection::DeduplicationWindowFull
+        | Rejection::RetentionHeld) => Some(rejection),
+        _ => (planned.order != Contract::DeadLetter).then_some(Rejection::EarlierMessageFailed),
+    }
+}
+
 /// Publishes batches that were built with the context `planned`, and returns their outcomes. While `may_resume` holds, a
 /// batch may be repeated to the leader that has rejected it.
 ///
@@ -267,11 +289,11 @@ async fn send(
     let leaders = service.cluster().watch_leaders(ids).await;
     let mut outcomes = vec![Err(Rejection::SlotPaused); batches.len()];
     let mut unsent = Vec::from_iter(0..batches.len());
-    // A pause can end between two batches, so with a slot table each partition gets one batch per round.
+    // A pause or a failure can end between two batches, so with a slot table or an order each partition gets one batch per round.
+    let is_pipelined = planned.routing.is_none() && planned.order == Contract::DeadLetter;
     while !unsent.is_empty() {
         let mut seen = BTreeSet::new();
-        let is_next =
-            |index: &mut usize| planned.routing.is_none() || seen.insert(batches[*index].partition);
+        let is_next = |index: &mut usize| is_pipelined || seen.insert(batches[*index].partition);
         let round = Vec::from_iter(unsent.extract_if(.., is_next));
         // Submit all batches, which fixes their order in each partition, before awaiting any response.
         let mut pending = Vec::with_capacity(round.len());
@@ -305,20 +327,10 @@ async fn send(
             consume_budget().await;
             let outcome = async { pending?.response().await }.await;
             let outcome = outcome.map_err(|error| error.rejection);
-            if awaits_cutover(&outcome, planned)
-                || matches!(
-                    outcome,
-                    Err(Rejection::WrongPartition
-                        | Rejection::PartitionerConflict(_)
-                        | Rejection::PartitionerUndecided
-                        | Rejection::DeduplicationWindowFull
-                        | Rejection::RetentionHeld)
-                )
-            {
+            if let Some(rejection) = error_of_successors(&outcome, planned) {
                 let follows =
                     |other: &mut usize| batches[*other].partition == batches[index].partition;
-                (unsent.extract_if(.., follows))
-                    .for_each(|later| outcomes[later] = outcome.clone());
+                (unsent.extract_if(.., follows)).for_each(|later| outcomes[later] = Err(rejection));
             }
             outcomes[index] = outcome;
         }
@@ -405,6 +417,7 @@ fn plan_context(topic: WritableTopic) -> Result<PublishContext, Rejection> {
     Ok(PublishContext {
         partitions: NonZeroU32::new(topic.partitions).ok_or(Rejection::UnknownTopicOrPartition)?,
         routing: topic.routing,
+        order: topic.order,
         batch_bytes_max: rules.batch_bytes_max,
         timestamp_range_ms: rules.timestamps_ms,
         delay_ms_max: rules.deliver_at_ms_max.saturating_sub(now.0),

@@ -32,6 +32,7 @@ use corelog_engine::metadata::slots::{KeyCheck, KeyRouting};
 use corelog_engine::metadata::{FeatureLevel, Image, TopicSettings};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{Publish, Published, Request, RequestResult, Response};
+use corelog_engine::share::Contract;
 use corelog_engine::tenant::{Action, TopicAccess, TransactionAccess};
 use corelog_engine::time::{CLOCK_TOLERANCE_MS, Monotonic, Now, Wall};
 use corelog_engine::transaction::TransactionRef;
@@ -116,6 +117,8 @@ pub struct WritableTopic {
     pub routing: Option<KeyRouting>,
     /// Whether a cutover may move its keys.
     pub keeps_key_order: bool,
+    /// Its `corelog.order`.
+    pub order: Contract,
 }
 
 /// The sizes that decide where a topic stores a payload.
@@ -612,6 +615,7 @@ impl Publisher<'_> {
                 rules: publish_rules(&topic.settings, clock::wall_after_sleep()),
                 routing: topic.key_routing(),
                 keeps_key_order: topic.keeps_key_order(),
+                order: topic.settings.contract(),
             })
         })
     }
