@@ -4,6 +4,7 @@ mod discard;
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Read, Write};
+use std::iter::once;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -26,14 +27,14 @@ use serde_json::json;
 
 use super::consume::parse_start;
 use super::group::{SubscriptionArguments, SubscriptionFilter};
-use super::http_client::ConnectionArguments;
+use super::http_client::{ConnectionArguments, flatten_pages};
 use super::spool::Spool;
 use crate::escape::{escape, write_escaped};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 use crate::schemas::{Key, SchemaDecoder, WithDecoded, decoded_text};
 use crate::signals::{runtime, stop_on_signal};
-use crate::table::{Table, bytes_text, cell, error_cell, optional_cell, time_cell};
+use crate::table::{Cell, Table, bytes_text, cell, error_cell, optional_cell, time_cell};
 use crate::units::{counted, one_of};
 
 /// Interval between progress requests.
@@ -256,11 +257,7 @@ pub struct ControlArguments {
 /// Runs the command.
 pub fn run(command: &DlqCommand, output: &Output) -> Result<(), Failure> {
     match command {
-        DlqCommand::List(arguments) => arguments.subscriptions.print(
-            output,
-            |brokers, group, topic| dead_letters(brokers, group, topic, &arguments.printed, output),
-            dead_letter_table,
-        ),
+        DlqCommand::List(arguments) => list(arguments, output),
         DlqCommand::Show(arguments) => show(arguments, output),
         DlqCommand::Redrive(arguments) => redrive(arguments, output),
         DlqCommand::Correct(arguments) => correct(arguments, output),
@@ -272,45 +269,69 @@ pub fn run(command: &DlqCommand, output: &Output) -> Result<(), Failure> {
     }
 }
 
-fn dead_letters(
-    brokers: &AdminClient,
+fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure> {
+    let brokers = arguments.subscriptions.discover()?;
+    let header = [
+        "PARTITION",
+        "OFFSET",
+        "KEY",
+        "ATTEMPTS",
+        "FAILED",
+        "STATUS",
+        "CLASS",
+        "ERROR",
+    ];
+    arguments.subscriptions.print(
+        &brokers,
+        output,
+        |group, topic| dead_letters(&brokers, group, topic, &arguments.printed, *output),
+        header,
+        dead_letter_row,
+    )
+}
+
+/// The dead letters to print, which are loaded one page at a time.
+fn dead_letters<'a>(
+    brokers: &'a AdminClient,
     group: &str,
     topic: &str,
     printed: &Printed,
-    output: &Output,
-) -> Result<Vec<Entry>, AdminError> {
-    let limit = printed.max_records;
-    let mut entries = Vec::new();
-    let decoder = SchemaDecoder::new(brokers.clone());
-    let keys = printed.filter.keys(brokers, group, topic)?;
-    let pages = keys.into_iter().flat_map(|key| {
+    output: Output,
+) -> Result<impl Iterator<Item = Result<Entry, AdminError>> + use<'a>, AdminError> {
+    let keys = printed.filter.keys(brokers, group, topic)?.into_iter();
+    let listings = Vec::from_iter(keys.map(|key| {
         let query = DeadLetterQuery::from(printed.filter.selection(topic, key));
-        brokers.pages(operations::list_dead_letters(group, &query))
-    });
-    for (index, page) in pages.enumerate() {
+        operations::list_dead_letters(group, &query)
+    }));
+    let pages = listings
+        .into_iter()
+        .flat_map(|listing| brokers.pages(listing));
+    let pages = pages.enumerate().map(move |(index, page)| {
         let page = page?;
         if index == 0 {
-            note_pending(page.dead_letters_pending, output);
+            note_pending(page.dead_letters_pending, &output);
             for other in &page.other_dead_letter_topics {
                 let flag = shell::option("dead-letter-topic", other);
                 output.note(&format!("the group has also sent dead letters to another topic; add {flag} to reach those"));
             }
         }
-        for entry in page.verbatim_items() {
-            entries.push(decoder.attach(topic, entry, |entry| &entry.message));
+        Ok::<_, AdminError>(page.verbatim_items())
+    });
+    let limit = printed.max_records;
+    let decoder = SchemaDecoder::new(brokers.clone());
+    let topic = topic.to_owned();
+    let entries = flatten_pages(pages).enumerate();
+    let entries = entries.map_while(move |(index, entry)| {
+        if index == limit && entry.is_ok() {
+            output.note(&format!(
+                "showing the first {}; add filters or raise --max-records",
+                counted(limit, "dead letter")
+            ));
+            return None;
         }
-        if entries.len() > limit {
-            break;
-        }
-    }
-    if entries.len() > limit {
-        entries.truncate(limit);
-        output.note(&format!(
-            "showing the first {}; add filters or raise --max-records",
-            counted(limit, "dead letter")
-        ));
-    }
-    Ok(entries)
+        Some(entry.map(|entry| decoder.attach(&topic, entry, |entry| &entry.message)))
+    });
+    Ok(entries.fuse())
 }
 
 /// Warns if the group has dead letters that their topic does not accept, since they cannot be selected.
@@ -327,32 +348,17 @@ fn note_pending(pending: Option<u64>, output: &Output) {
     }
 }
 
-fn dead_letter_table(entries: &[Entry]) -> Table {
-    let rows = entries.iter().map(|entry| {
-        [
-            cell(entry.message.partition),
-            cell(entry.message.offset),
-            cell(key_text(entry)),
-            cell(entry.attempts),
-            time_cell(entry.failed_ms),
-            optional_cell(entry.status.as_ref()),
-            cell(&entry.error_class),
-            error_cell(&entry.error),
-        ]
-    });
-    Table::new(
-        [
-            "PARTITION",
-            "OFFSET",
-            "KEY",
-            "ATTEMPTS",
-            "FAILED",
-            "STATUS",
-            "CLASS",
-            "ERROR",
-        ],
-        rows,
-    )
+fn dead_letter_row(entry: &Entry) -> [Cell; 8] {
+    [
+        cell(entry.message.partition),
+        cell(entry.message.offset),
+        cell(key_text(entry)),
+        cell(entry.attempts),
+        time_cell(entry.failed_ms),
+        optional_cell(entry.status.as_ref()),
+        cell(&entry.error_class),
+        error_cell(&entry.error),
+    ]
 }
 
 fn show(show: &ShowArguments, output: &Output) -> Result<(), Failure> {
@@ -361,23 +367,24 @@ fn show(show: &ShowArguments, output: &Output) -> Result<(), Failure> {
         topic,
         connection,
     } = &show.subscription;
-    let entries = dead_letters(&connection.discover()?, group, topic, &show.printed, output)?;
-    if entries.is_empty() {
+    let brokers = connection.discover()?;
+    let mut others = dead_letters(&brokers, group, topic, &show.printed, *output)?;
+    let Some(entry) = others.next().transpose()? else {
         return Err(Failure::new(format!(
             "no dead letter matches; list them with `{}`",
             ShellCommand::new("dlq list")
                 .operand(group)
                 .option("topic", topic)
         )));
-    }
+    };
     if let Some(path) = &show.payload_file {
-        let [entry] = entries.as_slice() else {
+        let count = others.try_fold(1_usize, |count, other| other.map(|_| count + 1))?;
+        if count > 1 {
             return Err(Failure::usage(format!(
-                "--payload-file needs one dead letter, but {} match; select one with --partition, --offset or --from",
-                entries.len()
+                "--payload-file needs one dead letter, but {count} match; select one with --partition, --offset or --from"
             )));
-        };
-        let spool = download_payload(show, entry, output)?;
+        }
+        let spool = download_payload(show, &entry, output)?;
         if path == Path::new("-") {
             let mut out = io::stdout().lock();
             if out.is_terminal() {
@@ -394,9 +401,9 @@ fn show(show: &ShowArguments, output: &Output) -> Result<(), Failure> {
             .and_then(|mut file| io::copy(&mut &spool.file, &mut file));
         copied.map_err(|error| Failure::io(path.display(), &error))?;
     }
-    entries
-        .iter()
-        .try_for_each(|entry| output.result(entry, format_dead_letter))
+    once(Ok(entry))
+        .chain(others)
+        .try_for_each(|entry| output.result(&entry?, format_dead_letter))
 }
 
 /// Reads the value of a dead letter from its record in the dead-letter topic.

@@ -13,12 +13,12 @@ use serde_json::json;
 pub use self::changes::changed_settings;
 use self::changes::{AlterArguments, DeleteRecordsArguments, alter, delete_records, describe_loss};
 use super::confirmation::Confirmation;
-use super::http_client::ConnectionArguments;
+use super::http_client::{ConnectionArguments, items};
 use super::tenant::{TenantConnection, in_tenant};
 use super::{consume, publish};
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::table::{Severity, Table, cell};
+use crate::table::{Severity, cell};
 use crate::units::parse_setting;
 
 /// Subcommands of `topic`.
@@ -155,23 +155,22 @@ fn for_each_topic<T: Serialize>(
 /// Lists the topics with their sizes.
 pub fn list(target: &TenantConnection, output: &Output) -> Result<(), Failure> {
     let listing = in_tenant(operations::list_topic_usage(), target.tenant.as_deref());
-    let topics = target.connection.discover()?.list(listing)?;
-    output.list(&topics, |topics| {
-        let rows = topics.iter().map(|topic| {
-            let partitions = match topic.unavailable_partitions {
-                0 => cell(topic.partitions),
-                count => cell(format!("{} ({count} unavailable)", topic.partitions))
-                    .with_severity(Severity::Bad),
-            };
-            [
-                cell(&topic.name),
-                partitions,
-                cell(ByteSize(topic.log_bytes)),
-                cell(ByteSize(topic.remote_bytes)),
-            ]
-        });
-        Table::new(["TOPIC", "PARTITIONS", "ON DISK", "TIERED"], rows)
-    })
+    let brokers = target.connection.discover()?;
+    let header = ["TOPIC", "PARTITIONS", "ON DISK", "TIERED"];
+    output.stream(items(&brokers, listing), header, |topic| {
+        let partitions = match topic.unavailable_partitions {
+            0 => cell(topic.partitions),
+            count => cell(format!("{} ({count} unavailable)", topic.partitions))
+                .with_severity(Severity::Bad),
+        };
+        [
+            cell(&topic.name),
+            partitions,
+            cell(ByteSize(topic.log_bytes)),
+            cell(ByteSize(topic.remote_bytes)),
+        ]
+    })?;
+    Ok(())
 }
 
 fn delete(arguments: &DeleteArguments, output: &Output) -> Result<(), Failure> {

@@ -6,7 +6,7 @@ use corelog_api::transactions::Transaction;
 use corelog_client::admin::AdminClient;
 use serde_json::{Value, json};
 
-use super::http_client::ConnectionArguments;
+use super::http_client::{ConnectionArguments, items};
 use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -111,17 +111,16 @@ fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure> {
 }
 
 fn list_ids(brokers: &AdminClient, output: &Output) -> Result<(), Failure> {
-    let transactions = brokers.list(operations::list_transactions())?;
-    output.list(&transactions, |transactions| {
-        let rows = transactions.iter().map(|transaction| {
-            [
-                cell(&transaction.transactional_id),
-                cell(&transaction.state),
-                cell(transaction.producer_id),
-            ]
-        });
-        Table::new(["TRANSACTIONAL ID", "STATE", "PRODUCER ID"], rows)
-    })
+    let transactions = items(brokers, operations::list_transactions());
+    let header = ["TRANSACTIONAL ID", "STATE", "PRODUCER ID"];
+    output.stream(transactions, header, |transaction| {
+        [
+            cell(&transaction.transactional_id),
+            cell(&transaction.state),
+            cell(transaction.producer_id),
+        ]
+    })?;
+    Ok(())
 }
 
 /// The open transactions of a topic as the API lists them, each with its `topic` and `partition`.

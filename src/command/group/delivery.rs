@@ -1,7 +1,6 @@
 //! `group pause|resume|paused|skip|skip-matching|settings`.
 
-use std::cell::OnceCell;
-use std::iter::once;
+use std::iter::from_fn;
 
 use clap::Args;
 use corelog_api::groups::{ChangeGroupSettingsRequest, GroupType};
@@ -17,14 +16,25 @@ use super::describe::describe;
 use super::{GroupArguments, SubscriptionFilter};
 use crate::command::confirmation::Confirmation;
 use crate::command::dlq::parse_time;
-use crate::command::http_client::ConnectionArguments;
+use crate::command::http_client::{ConnectionArguments, flatten_pages, items};
 use crate::command::topic::changed_settings;
 use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::schemas::{Decoded, Key, SchemaDecoder, decoded_text};
+use crate::schemas::{Decoded, Key, SchemaDecoder, WithDecoded, decoded_text};
 use crate::table::{Cell, Severity, Table, cell, error_cell, time_cell};
 use crate::units::{counted, format_time, one_of, parse_setting};
+
+const PAUSED_HEADER: [&str; 8] = [
+    "KEY",
+    "PARTITION",
+    "OFFSET",
+    "ATTEMPTS",
+    "WAITING",
+    "SINCE",
+    "RETRY",
+    "ERROR",
+];
 
 /// A group and one of its topics.
 #[derive(Args, Debug)]
@@ -112,46 +122,24 @@ pub struct SettingsArguments {
 
 /// Lists the keys and partitions that wait for a failed or delayed message.
 pub fn paused(subscriptions: &SubscriptionFilter, output: &Output) -> Result<(), Failure> {
-    subscriptions.print(
-        output,
-        |brokers, group, topic| {
-            let decoder = SchemaDecoder::new(brokers.clone());
-            let paused = list_paused(brokers, group, topic)?.into_iter();
-            let decoded = paused.map(|entry| decoder.attach_key(topic, &key_of(&entry), entry));
-            Ok(decoded.collect())
-        },
-        |paused| {
-            let rows = paused.iter();
-            paused_table(rows.map(|entry| paused_row(entry, entry.message_key_decoded.as_ref())))
-        },
-    )
-}
-
-fn list_paused(
-    brokers: &AdminClient,
-    group: &str,
-    topic: &str,
-) -> Result<Vec<Verbatim<PausedKey>>, AdminError> {
-    brokers.list(operations::list_paused_keys(group, &PausedQuery::of(topic)))
+    let brokers = subscriptions.discover()?;
+    let decoder = &SchemaDecoder::new(brokers.clone());
+    let list = |group: &str, topic: &str| {
+        let listing = operations::list_paused_keys(group, &PausedQuery::of(topic));
+        let topic = topic.to_owned();
+        let decode =
+            move |entry: Verbatim<PausedKey>| decoder.attach_key(&topic, &key_of(&entry), entry);
+        Ok(items(&brokers, listing).map(move |entry| entry.map(&decode)))
+    };
+    let row = |entry: &WithDecoded<Verbatim<PausedKey>>| {
+        paused_row(entry, entry.message_key_decoded.as_ref())
+    };
+    subscriptions.print(&brokers, output, list, PAUSED_HEADER, row)
 }
 
 fn key_of(entry: &PausedKey) -> Key {
     let text = entry.message_key.as_ref().and_then(Option::as_deref);
     Key::new(text, entry.message_key_base64.as_deref())
-}
-
-fn paused_table(rows: impl Iterator<Item = [Cell; 8]>) -> Table {
-    let header = [
-        "KEY",
-        "PARTITION",
-        "OFFSET",
-        "ATTEMPTS",
-        "WAITING",
-        "SINCE",
-        "RETRY",
-        "ERROR",
-    ];
-    Table::new(header, rows)
 }
 
 /// Why a listed key waits. The command line knows only the HTTP API, so it cannot use the engine's type of this name.
@@ -227,9 +215,12 @@ pub fn skip(arguments: &SkipArguments, output: &Output) -> Result<(), Failure> {
     } = &arguments.subscription;
     let brokers = connection.discover()?;
     // The listing needs all partitions, but the skip needs only one.
-    let paused = OnceCell::new();
-    let paused = || paused.get_or_init(|| list_paused(&brokers, group, topic).unwrap_or_default());
-    let scan = |_: Option<&str>| once(Ok(paused().iter().map(|entry| key_of(entry)).collect()));
+    let listing = operations::list_paused_keys(group, &PausedQuery::of(topic));
+    let scan = |_: Option<&str>| {
+        let pages = brokers.pages(listing.clone()).map_while(Result::ok);
+        let keys = pages.map(|page| Vec::from_iter(page.paused.iter().map(key_of)));
+        keys.filter(|keys| !keys.is_empty()).map(Ok)
+    };
     let typed = Key::new(arguments.key.as_deref(), arguments.key_base64.as_deref());
     let key = Key::only(SchemaDecoder::new(brokers.clone()).stored_keys(topic, typed, scan)?)?;
     let field = |key: &Option<String>| key.clone().map_or(Field::Absent, Field::from);
@@ -242,7 +233,7 @@ pub fn skip(arguments: &SkipArguments, output: &Output) -> Result<(), Failure> {
     };
     let blocking = match arguments.offset {
         Some(_) => None,
-        None => find_blocking_message(paused(), &key, arguments.partition),
+        None => find_blocking_message(items(&brokers, listing), &key, arguments.partition),
     };
     arguments.confirmation.ask(|| {
         let what = match blocking.or(arguments.partition.zip(arguments.offset)) {
@@ -277,28 +268,30 @@ fn describe_skip(what: &str, subscription: &SubscriptionArguments) -> String {
     format!("group {group} gives up {what} of topic {topic}, which cannot be undone")
 }
 
-/// The partition and the offset of the message to skip, if `key` and `partition` match one paused key.
+/// The partition and the offset of the message to skip, if `key` and `partition` match one paused key of a complete listing.
 fn find_blocking_message(
-    paused: &[Verbatim<PausedKey>],
+    paused: impl Iterator<Item = Result<Verbatim<PausedKey>, AdminError>>,
     key: &Key,
     partition: Option<u32>,
 ) -> Option<(u32, u64)> {
-    let mut paused = Vec::from_iter(paused);
-    paused.retain(|entry| {
-        (*key == Key::default() || *key == key_of(entry))
-            && !matches!(state_of(entry), KeyState::Held { .. })
-            && partition.is_none_or(|partition| partition == entry.partition)
-    });
-    // The dead letter of a key precedes its gaps.
-    paused.dedup_by(|later, first| {
-        matches!(state_of(later), KeyState::Lost { .. })
-            && later.partition == first.partition
-            && *key != Key::default()
-    });
-    match paused.as_slice() {
-        [entry] => Some((entry.partition, entry.offset)),
-        _ => None,
+    let has_key = *key != Key::default();
+    let mut found = None;
+    for entry in paused {
+        let entry = entry.ok()?;
+        if (has_key && *key != key_of(&entry))
+            || partition.is_some_and(|partition| partition != entry.partition)
+        {
+            continue;
+        }
+        match (state_of(&entry), found) {
+            (KeyState::Held { .. }, _) => {}
+            (_, None) => found = Some((entry.partition, entry.offset)),
+            // The dead letter of a key precedes its gaps.
+            (KeyState::Lost { .. }, Some((first, _))) if has_key && first == entry.partition => {}
+            (_, Some(_)) => return None,
+        }
     }
+    found
 }
 
 /// Skips a message by its offset, which makes the request repeatable during a failover. Returns `None` if the cluster accepts
@@ -370,46 +363,49 @@ pub fn skip_matching(arguments: &SkipMatchingArguments, output: &Output) -> Resu
             ..request.clone()
         };
         arguments.confirmation.ask(|| {
-            let count = skip_all_pages(&brokers, group, dry_run)?.len();
+            let mut keys = skip_pages(&brokers, group, dry_run);
+            let count = keys.try_fold(0_usize, |count, key| key.map(|_| count + 1))?;
             let what = counted(count, "dead letter");
             Ok((count > 0).then(|| describe_skip(&what, &arguments.subscription)))
         })?;
     }
-    let keys = skip_all_pages(&brokers, group, request)?;
-    output.list(&keys, |keys| {
-        paused_table(keys.iter().map(|entry| paused_row(entry, None)))
-    })?;
+    let keys = skip_pages(&brokers, group, request);
+    let count = output.stream(keys, PAUSED_HEADER, |entry| paused_row(entry, None))?;
     let verb = if arguments.dry_run {
         "dry run: would skip"
     } else {
         "skipped"
     };
-    output.note(&format!("{verb} {}", counted(keys.len(), "message")));
+    output.note(&format!("{verb} {}", counted(count, "message")));
     Ok(())
 }
 
-/// Returns the keys that were skipped, or that would be in a dry run.
-fn skip_all_pages(
+/// Skips one page at a time, and yields the keys that were skipped, or that would be in a dry run.
+fn skip_pages(
     brokers: &AdminClient,
     group: &str,
-    mut request: SkipMatchingRequest,
-) -> Result<Vec<PausedKey>, Failure> {
-    let mut keys = Vec::new();
-    loop {
-        let page = match brokers.call(&operations::skip_matching_keys(group, &request)) {
-            Err(error) if !request.dry_run && (may_be_applied(&error) || !keys.is_empty()) => {
-                return Err(Failure::new(format!(
-                    "{error}; some messages may have been skipped, so check the remaining ones with --dry-run"
-                )));
+    first: SkipMatchingRequest,
+) -> impl Iterator<Item = Result<PausedKey, Failure>> {
+    let mut next = Some(first);
+    let mut has_skipped = false;
+    flatten_pages(from_fn(move || {
+        let mut request = next.take()?;
+        let response = brokers.call(&operations::skip_matching_keys(group, &request));
+        Some(match response {
+            Ok(page) => {
+                has_skipped |= !page.paused.is_empty();
+                request.page_token = page.next_page_token;
+                next = request.page_token.is_some().then_some(request);
+                Ok(page.paused)
             }
-            result => result?,
-        };
-        keys.extend(page.paused);
-        request.page_token = page.next_page_token;
-        if request.page_token.is_none() {
-            return Ok(keys);
-        }
-    }
+            Err(error) if !request.dry_run && (may_be_applied(&error) || has_skipped) => {
+                Err(Failure::new(format!(
+                    "{error}; some messages may have been skipped, so check the remaining ones with --dry-run"
+                )))
+            }
+            Err(error) => Err(error.into()),
+        })
+    }))
 }
 
 /// Pauses or resumes a share group.

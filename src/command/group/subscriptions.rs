@@ -1,6 +1,7 @@
 //! Lists the entries of several groups and topics, for `group paused` and `dlq list`.
 
 use std::collections::BTreeSet;
+use std::iter::once;
 
 use clap::Args;
 use corelog_api::operations;
@@ -9,11 +10,11 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::describe::{describe, not_in_own_tenant};
-use crate::command::http_client::ConnectionArguments;
+use crate::command::http_client::{ConnectionArguments, items};
 use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
-use crate::table::Table;
+use crate::table::Cell;
 
 /// The errors for a group that has never leased or dead-lettered messages of a topic.
 const NOT_SUBSCRIBED: [&str; 2] = ["group_id_not_found", "wrong_group_type"];
@@ -31,28 +32,47 @@ pub struct SubscriptionFilter {
 }
 
 impl SubscriptionFilter {
-    /// Prints what `list` returns for each selected group and topic. Unless both were named, each table has a heading, and
+    /// Connects to the brokers.
+    pub fn discover(&self) -> Result<AdminClient, Failure> {
+        self.connection.discover()
+    }
+
+    /// Prints what `list` yields for each selected group and topic. Unless both were named, each table has a heading, and
     /// each JSON object has the fields `group` and `topic`.
-    pub fn print<T: Serialize>(
+    pub fn print<T: Serialize, Items, const COLUMNS: usize>(
         &self,
+        brokers: &AdminClient,
         output: &Output,
-        list: impl Fn(&AdminClient, &str, &str) -> Result<Vec<T>, AdminError>,
-        table: impl Fn(&[T]) -> Table,
-    ) -> Result<(), Failure> {
-        let brokers = self.connection.discover()?;
+        list: impl Fn(&str, &str) -> Result<Items, AdminError>,
+        header: [&str; COLUMNS],
+        row: impl Fn(&T) -> [Cell; COLUMNS],
+    ) -> Result<(), Failure>
+    where
+        Items: Iterator<Item = Result<T, AdminError>>,
+    {
+        // The first page tells whether the group has entries, and whether the caller may see them.
+        let open = |group: &str, topic: &str| -> Result<_, AdminError> {
+            let mut rest = list(group, topic)?;
+            let first = rest.next().transpose()?;
+            Ok(first.map(|first| once(Ok(first)).chain(rest)))
+        };
         if let (Some(group), Some(topic)) = (&self.group, &self.topic) {
-            return match list(&brokers, group, topic) {
-                Err(AdminError::Rejected(problem)) if problem.status == 404 => Err(
-                    not_in_own_tenant(&brokers, AdminError::Rejected(problem).into()),
-                ),
-                result => output.list(&result?, table),
+            let entries = match open(group, topic) {
+                Err(AdminError::Rejected(problem)) if problem.status == 404 => {
+                    let failure = AdminError::Rejected(problem).into();
+                    return Err(not_in_own_tenant(brokers, failure));
+                }
+                result => result?,
             };
+            output.stream(entries.into_iter().flatten(), header, row)?;
+            return Ok(());
         }
         let mut is_empty = true;
-        for (group, topic) in self.resolve(&brokers, output)? {
+        for (group, topic) in self.resolve(brokers, output)? {
             let heading = format!("group {}, topic {topic}", escape(&group));
-            let entries = match list(&brokers, &group, &topic) {
-                Ok(entries) if entries.is_empty() => continue,
+            let entries = match open(&group, &topic) {
+                Ok(Some(entries)) => entries,
+                Ok(None) => continue,
                 Err(AdminError::Rejected(problem)) if NOT_SUBSCRIBED.contains(&&*problem.kind) => {
                     continue;
                 }
@@ -62,17 +82,17 @@ impl SubscriptionFilter {
                     ));
                     continue;
                 }
-                result => result?,
+                Err(error) => return Err(error.into()),
             };
             is_empty = false;
             if !output.is_json() {
-                output.result(&entries, |entries| {
-                    format!("{heading}\n{}\n", table(entries))
-                })?;
+                output.result(&heading, String::clone)?;
+                output.stream(entries, header, &row)?;
+                output.result(&(), |()| String::new())?;
                 continue;
             }
             for entry in entries {
-                let mut object = json!(entry);
+                let mut object = json!(entry?);
                 object["group"] = json!(group);
                 object["topic"] = json!(topic);
                 output.result(&object, |_| String::new())?;
@@ -107,7 +127,8 @@ impl SubscriptionFilter {
             add(group, topics_of(group)?);
             return Ok(pairs);
         }
-        for listed in brokers.list(operations::list_groups())? {
+        for listed in items(brokers, operations::list_groups()) {
+            let listed = listed?;
             // The list omits long lists of topics, and those of a group that the caller may not describe.
             match listed.topics.as_deref() {
                 Some(topics) => add(&listed.group, topics.to_vec()),

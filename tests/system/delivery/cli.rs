@@ -519,3 +519,47 @@ fn operator_pauses_a_group_corrects_a_message_and_skips_by_filter() {
     let expected = "paused group g\nwould skip 2 messages\nskipped 1 message\nresumed group g\na 1 0\na 3 fixed\nb 1 0\n";
     assert_eq!(output, expected);
 }
+
+#[test]
+fn publish_to_an_ordered_topic_stops_at_a_failed_line() {
+    let fixture = &Fixture::standalone();
+    let oversized = "x".repeat(5_000);
+    for (order, stored, error) in [
+        ("none", "1\n3\n", "first error: line 2"),
+        ("key", "1\n", "line 3 and the rest were not published"),
+    ] {
+        let settings = json!({ "corelog.order": order, "max.message.bytes": "4096" });
+        fixture.create_topic(order, 1, settings);
+        let publish = format!("publish {order} -k a <<< $'1\\n{oversized}\\n3'");
+        assert_prints(fixture, &publish, 1, error);
+        let consume = format!("corelog consume {order} --from earliest --exit-at-end");
+        assert_eq!(run(fixture, &consume), stored);
+    }
+}
+
+#[test]
+fn listings_of_several_pages_are_one_table() {
+    const KEYS: usize = 2_500;
+    let fixture = &Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
+    run(
+        fixture,
+        &format!("seq {KEYS} | sed 's/$/:x/' | corelog publish t -K :"),
+    );
+    for _ in 0..KEYS / 500 {
+        fixture.nack("g", &fixture.lease("g", "t", 500), "permanent", "invalid");
+    }
+    let assert_lists = |arguments: &str, rows: usize| {
+        let table = run(fixture, &format!("corelog {arguments} 2>/dev/null"));
+        let counts = [" invalid\n", "ATTEMPTS"].map(|text| table.matches(text).count());
+        assert_eq!(counts, [rows, 1], "{arguments}");
+        assert_eq!(run_json(fixture, arguments).len(), rows, "{arguments}");
+    };
+    wait::until("all dead letters are stored", || {
+        run_json(fixture, "dlq list g -t t -n 9999").len() == KEYS
+    });
+    assert_lists("dlq list g -t t -n 2000", 2_000);
+    assert_lists("group paused g -t t", KEYS);
+    assert_prints(fixture, "group skip g -t t -k 2400 --yes", 0, "offset 2399");
+    assert_lists("group skip-matching g -t t --all --dry-run", KEYS - 1);
+}

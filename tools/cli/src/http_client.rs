@@ -6,11 +6,13 @@ use std::io;
 
 use clap::Args;
 use corelog_api::problem::Problem;
+use corelog_api::{Listing, Operation, Verbatim};
 use corelog_base::shell::quote;
 use corelog_client::admin::{AdminClient, AdminError, BrokerFailure, FailureCause};
 use corelog_client::tokio::Client;
 use corelog_client::transport::ClientSettings;
 use corelog_client::wire::{DescribeConfigsRequest, DescribeConfigsResource, ErrorCode};
+use serde::de::DeserializeOwned;
 
 use crate::addresses::{HTTP_PORT, parse_addresses};
 use crate::connection::{self, Bootstrap};
@@ -101,6 +103,28 @@ impl ConnectionArguments {
         ];
         flags.into_iter().flatten().collect()
     }
+}
+
+/// The items of a listing, of which only one page is in memory.
+pub fn items<L: Listing + DeserializeOwned>(
+    brokers: &AdminClient,
+    listing: Operation<L>,
+) -> impl Iterator<Item = Result<Verbatim<L::Item>, AdminError>> {
+    let pages = brokers.pages(listing);
+    flatten_pages(pages.map(|page| page.map(|page| page.verbatim_items())))
+}
+
+/// The items of pages, with the error of a page in place of its items.
+pub fn flatten_pages<T, E>(
+    pages: impl Iterator<Item = Result<Vec<T>, E>>,
+) -> impl Iterator<Item = Result<T, E>> {
+    pages.flat_map(|page| {
+        let (items, error) = match page {
+            Ok(items) => (items, None),
+            Err(error) => (Vec::new(), Some(Err(error))),
+        };
+        items.into_iter().map(Ok).chain(error)
+    })
 }
 
 /// The HTTP addresses of all brokers that respond over the Kafka protocol.

@@ -14,7 +14,7 @@ use serde::Serialize;
 use crate::escape::{escape_json, escape_message, escape_styled};
 use crate::failure::Failure;
 use crate::stderr::{self, Stderr};
-use crate::table::Table;
+use crate::table::{Cell, Layout, Table};
 
 /// The output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -27,6 +27,9 @@ pub enum Format {
 
 /// Display order that lists global flags after a command's own flags.
 const LAST_IN_HELP: usize = 900;
+
+/// A streamed table is aligned and printed in parts of this many rows.
+const TABLE_PART_ROWS: usize = 1_000;
 
 /// Global flags that select the output format.
 #[derive(Args, Clone, Copy, Debug)]
@@ -90,6 +93,42 @@ impl Output {
         }
         rows.iter()
             .try_for_each(|row| self.result(row, |_| String::new()))
+    }
+
+    /// Like [`Self::list`], in constant memory. The items before an error are printed too. Returns their number.
+    pub fn stream<T: Serialize, E: Into<Failure>, const COLUMNS: usize>(
+        self,
+        items: impl Iterator<Item = Result<T, E>>,
+        header: [&str; COLUMNS],
+        row: impl Fn(&T) -> [Cell; COLUMNS],
+    ) -> Result<usize, Failure> {
+        let mut layout = Layout::default();
+        let mut rows = Vec::new();
+        let mut print_part = |rows: &mut Vec<[Cell; COLUMNS]>| {
+            let table = Table::new(header, rows.drain(..));
+            self.result(&(), |()| table.format_part(&mut layout))
+        };
+        let mut count = 0;
+        let mut failure = None;
+        for item in items {
+            match item {
+                Ok(item) if self.json => self.result(&item, |_| String::new())?,
+                Ok(item) => rows.push(row(&item)),
+                Err(error) => {
+                    failure = Some(error.into());
+                    break;
+                }
+            }
+            count += 1;
+            if rows.len() == TABLE_PART_ROWS {
+                print_part(&mut rows)?;
+            }
+        }
+        let is_empty_table = !self.json && count == 0 && failure.is_none();
+        if !rows.is_empty() || is_empty_table {
+            print_part(&mut rows)?;
+        }
+        failure.map_or(Ok(count), Err)
     }
 
     /// Prints one result as text or as a line of JSON.

@@ -158,33 +158,63 @@ fn plain_text(value: &Value) -> String {
     }
 }
 
-impl fmt::Display for Table {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+/// The columns of a table that is printed in parts. The first part decides their alignment, and later ones can widen them.
+#[derive(Debug, Default)]
+pub(crate) struct Layout {
+    widths: Vec<u16>,
+    is_numeric: Vec<bool>,
+}
+
+impl Table {
+    /// Formats a part of a table. Only the first has the header.
+    pub(crate) fn format_part(&self, layout: &mut Layout) -> String {
+        let is_first = layout.widths.is_empty();
+        let (header, rows) = self.0.split_first().expect("a table has a header");
         let mut table = comfy_table::Table::new();
         table.load_style(presets::NOTHING);
-        for row in &self.0 {
+        if is_first {
+            table.add_row(header.iter().map(|cell| &cell.text));
+            let is_numeric = |index: usize| rows.iter().all(|row| row[index].is_number());
+            layout.is_numeric = (0..header.len()).map(is_numeric).collect();
+        } else {
+            // This row is not printed.
+            table.add_row(
+                layout
+                    .widths
+                    .iter()
+                    .map(|width| "-".repeat((*width).into())),
+            );
+        }
+        for row in rows {
             table.add_row(row.iter().map(|cell| &cell.text));
         }
-        for (index, column) in table.column_iter_mut().enumerate() {
+        layout.widths = table.column_max_content_widths();
+        for (column, is_numeric) in table.column_iter_mut().zip(&layout.is_numeric) {
             column.set_padding((0, GAP));
-            if self.0.iter().skip(1).all(|row| row[index].is_number()) {
+            if *is_numeric {
                 column.set_cell_alignment(CellAlignment::Right);
             }
         }
         // Colors are added after the layout, because comfy-table needs a terminal library for them.
-        for (index, (line, row)) in table.lines().zip(&self.0).enumerate() {
-            if index > 0 {
-                writeln!(formatter)?;
-            }
+        let paint = |(line, row): (String, &Vec<Cell>)| {
+            let mut painted = String::new();
             let mut rest = line.as_str();
             for Cell { text, style } in row {
                 let (padding, after) = rest.split_once(text).unwrap_or((" ", rest));
                 let style = Paint(*style);
-                write!(formatter, "{padding}{style}{text}{style:#}")?;
+                painted += &format!("{padding}{style}{text}{style:#}");
                 rest = after;
             }
-        }
-        Ok(())
+            painted
+        };
+        let lines = table.lines().zip(&self.0).skip(usize::from(!is_first));
+        Vec::from_iter(lines.map(paint)).join("\n")
+    }
+}
+
+impl fmt::Display for Table {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.format_part(&mut Layout::default()))
     }
 }
 
@@ -207,6 +237,19 @@ mod tests {
             plain,
             "TOPIC    LAG  STATE\norders  1200  up\né          -  -"
         );
+    }
+
+    #[test]
+    fn later_part_keeps_the_columns_and_has_no_header() {
+        let mut layout = Layout::default();
+        let mut part = |topic: &str, lag: u64| {
+            let table = Table::new(["TOPIC", "LAG"], [[cell(topic), cell(lag)]]);
+            escape_styled(&table.format_part(&mut layout), false)
+        };
+        assert_eq!(part("orders", 1_200), "TOPIC    LAG\norders  1200");
+        assert_eq!(part("a", 7), "a          7");
+        assert_eq!(part("invoices", 7), "invoices     7");
+        assert_eq!(part("a", 7), "a            7");
     }
 
     #[test]
