@@ -101,7 +101,8 @@ pub fn run(arguments: &TraceArguments, output: &Output) -> Result<(), Failure> {
             printed += 1;
             if printed == arguments.max_records {
                 notes.insert(
-                    "Stopped at --max-records. Use --from to see later messages.".to_owned(),
+                    "Stopped at --max-records. Use --from and --to to see other messages."
+                        .to_owned(),
                 );
                 break 'pages;
             }

@@ -7,7 +7,7 @@
 //! 1. Every retained offset of the scope before the cursor was compared with the filter once, or was reported in `errors`.
 //! 2. A cursor grants nothing. A forged one selects offsets that its sender could also fetch.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use base64::Engine as _;
@@ -39,6 +39,7 @@ pub struct Search {
     pub(super) filter: Arc<Filter>,
     /// The only offset to read, for a trace.
     pub(super) offset: Option<Offset>,
+    pub(super) part: Part,
     partitions: Option<BTreeSet<u32>>,
     reads_all: bool,
     /// The timestamp at which each partition ends.
@@ -48,6 +49,14 @@ pub struct Search {
     messages_max: usize,
     bytes_max: usize,
     cursor: Cursor,
+}
+
+/// The offsets that one pass of a trace reads. A partition without an entry is divided at its end.
+#[derive(Clone, Debug)]
+pub(super) enum Part {
+    Whole,
+    From(BTreeMap<PartitionIndex, Offset>),
+    Below(BTreeMap<PartitionIndex, Offset>),
 }
 
 #[derive(Clone, Copy, Debug, Default, Encode, Decode)]
@@ -140,6 +149,7 @@ pub fn validate_search(body: api::SearchRequest) -> Result<Search, Problem> {
     Ok(Search {
         filter: Arc::new(filter),
         offset: None,
+        part: Part::Whole,
         partitions: body.partitions.map(BTreeSet::from_iter),
         reads_all,
         stop_ms,
@@ -329,6 +339,12 @@ impl<'a> Scan<'a> {
         if let Some(offset) = self.search.offset.or(derived.map(|(_, offset)| offset)) {
             start = start.max(offset);
             end = end.min(Offset(offset.get() + 1));
+        }
+        let partition = PartitionIndex(self.cursor.partition);
+        match &self.search.part {
+            Part::Whole => {}
+            Part::From(offsets) => start = start.max(*offsets.get(&partition).unwrap_or(&end)),
+            Part::Below(offsets) => end = end.min(*offsets.get(&partition).unwrap_or(&end)),
         }
         self.cursor.range = Some(Range {
             start,

@@ -1,6 +1,9 @@
 //! `POST /v1/topics/{topic}/messages:trace`. A page is a page of a search, with the verdicts for its messages.
+//!
+//! If a key has unfinished messages, one search reads from the oldest of them on, and a second one reads the rest.
 
 use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use corelog_api::messages::{MessageFilter, MessageTransaction};
 use corelog_api::search::{SearchRequest, SearchScope};
@@ -11,14 +14,15 @@ use corelog_engine::metadata::Topic;
 use corelog_engine::share::SourcePosition;
 use corelog_engine::shell::{ShellCommand, quote};
 use corelog_engine::trace::{Event, Remedy, Subject, Verdict};
+use minicbor::{Decode, Encode};
 
 use super::body::BASE64;
 use super::enums::{ToApi, ToEngine};
 use super::fetch::validate_offset;
 use super::messages::Message;
-use super::search::{Search, SearchPage, validate_search};
+use super::search::{Part, Search, SearchPage, validate_search};
 use super::{HttpResponse, Problem};
-use crate::operations::trace::{GroupVerdicts, Trace, TraceQuery};
+use crate::operations::trace::{GroupVerdicts, Trace, TraceMemory, TraceQuery};
 
 /// Maximum number of stored messages in a page.
 const PAGE_MESSAGES_MAX: u32 = 50;
@@ -26,13 +30,57 @@ const PAGE_MESSAGES_MAX: u32 = 50;
 /// A longer key is left out of commands, which would repeat it for each group.
 const COMMAND_KEY_BYTES_MAX: usize = 512;
 
+/// Maximum size of a cursor before its base64 encoding. One that would be larger forgets the dead letters.
+const CURSOR_BYTES_MAX: usize = 32 << 10;
+
 /// A validated request for one page.
 #[derive(Debug)]
 pub struct TraceRequest {
-    /// Finds the messages that the topic still has.
-    pub search: Search,
+    search: Search,
+    /// What the earlier pages have found out.
+    pub memory: TraceMemory,
+    pass: Pass,
     group: Option<String>,
     is_first_page: bool,
+}
+
+/// Which of the two searches a page belongs to.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+enum Pass {
+    /// The only one, unless the key has unfinished messages.
+    #[default]
+    #[n(0)]
+    First,
+    #[n(1)]
+    Earlier,
+}
+
+#[derive(Debug, Default, Encode, Decode)]
+struct Cursor {
+    #[n(0)]
+    pass: Pass,
+    /// `None` at the start of a pass.
+    #[n(1)]
+    search: Option<String>,
+    #[n(2)]
+    memory: TraceMemory,
+}
+
+impl Cursor {
+    fn parse(text: &str) -> Option<Self> {
+        let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
+        (bytes.len() <= CURSOR_BYTES_MAX).then(|| minicbor::decode(&bytes).ok())?
+    }
+
+    fn into_text(mut self) -> String {
+        let mut bytes = corelog_engine::encoding::encode(&self, 0);
+        if bytes.len() > CURSOR_BYTES_MAX {
+            self.memory.dead_letters.clear();
+            bytes = corelog_engine::encoding::encode(&self, 0);
+        }
+        URL_SAFE_NO_PAD.encode(bytes)
+    }
 }
 
 /// Performs the validation that does not depend on the topic.
@@ -54,6 +102,14 @@ pub fn validate_trace(body: api::TraceRequest) -> Result<TraceRequest, Problem> 
         return Err(Problem::invalid("offset requires partition"));
     }
     let is_first_page = body.cursor.is_none();
+    let cursor = match &body.cursor {
+        Some(text) => Cursor::parse(text).ok_or_else(|| {
+            Problem::invalid(
+                "the cursor is not from a trace; repeat the previous request with its next_cursor",
+            )
+        })?,
+        None => Cursor::default(),
+    };
     let search = SearchRequest {
         filter: Some(MessageFilter {
             message_key: body.message_key,
@@ -66,19 +122,33 @@ pub fn validate_trace(body: api::TraceRequest) -> Result<TraceRequest, Problem> 
         partitions: body.partition.map(|partition| vec![partition]),
         all_partitions: body.all_partitions,
         max_messages: Some(PAGE_MESSAGES_MAX),
-        cursor: body.cursor,
+        cursor: cursor.search,
         ..SearchRequest::default()
     };
     let mut search = validate_search(search)?;
     search.offset = body.offset.map(validate_offset).transpose()?;
     Ok(TraceRequest {
         search,
+        memory: cursor.memory,
+        pass: cursor.pass,
         group: body.group,
         is_first_page,
     })
 }
 
 impl TraceRequest {
+    /// The search that finds the page's messages, as far as the topic still has them.
+    pub fn search(&self, memory: &TraceMemory) -> Search {
+        let offsets = memory.unfinished_from.clone();
+        let mut search = self.search.clone();
+        search.part = match self.pass {
+            Pass::First if offsets.is_empty() => Part::Whole,
+            Pass::First => Part::From(offsets),
+            Pass::Earlier => Part::Below(offsets),
+        };
+        search
+    }
+
     /// The request for the service layer.
     ///
     /// # Errors
@@ -105,7 +175,7 @@ impl TraceRequest {
             from_ms: filter.from_ms,
             to_ms: filter.to_ms,
             group: self.group.clone(),
-            includes_removed: self.is_first_page,
+            is_first_page: self.is_first_page,
         })
     }
 }
@@ -129,7 +199,27 @@ pub fn subject(message: Message) -> Subject {
 }
 
 /// Builds the response. The messages of `page` are ignored.
-pub fn trace_response(topic: &str, trace: Trace, page: SearchPage) -> HttpResponse {
+pub fn trace_response(
+    topic: &str,
+    request: &TraceRequest,
+    trace: Trace,
+    mut page: SearchPage,
+) -> HttpResponse {
+    let has_two_passes = !trace.memory.unfinished_from.is_empty();
+    if has_two_passes {
+        let before = if request.pass == Pass::Earlier { 50 } else { 0 };
+        page.progress.percent = before + page.progress.percent / 2;
+    }
+    let next_pass = match (&page.next_cursor, request.pass) {
+        (Some(_), pass) => Some(pass),
+        (None, Pass::First) if has_two_passes => Some(Pass::Earlier),
+        (None, _) => None,
+    };
+    let next_cursor = next_pass.map(|pass| Cursor {
+        pass,
+        search: page.next_cursor,
+        memory: trace.memory,
+    });
     let message = |(index, subject): (usize, &Subject)| {
         let key = subject.key.as_deref();
         let text = key.and_then(|key| str::from_utf8(key).ok());
@@ -165,7 +255,7 @@ pub fn trace_response(topic: &str, trace: Trace, page: SearchPage) -> HttpRespon
     let response = api::TracePage {
         messages: trace.subjects.iter().enumerate().map(message).collect(),
         notes: skipped.chain(trace.notes).collect(),
-        next_cursor: page.next_cursor,
+        next_cursor: next_cursor.map(Cursor::into_text),
         scope: page.scope,
         progress: page.progress,
     };

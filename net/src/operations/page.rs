@@ -3,11 +3,15 @@
 use corelog_engine::ids::{Offset, PartitionIndex};
 
 /// A position in a topic. Positions are ordered by partition, then by offset.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, minicbor::Encode, minicbor::Decode,
+)]
 pub struct PagePosition {
     /// The partition.
+    #[n(0)]
     pub partition: PartitionIndex,
     /// The offset in that partition.
+    #[n(1)]
     pub offset: Offset,
 }
 

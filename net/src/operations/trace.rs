@@ -1,9 +1,13 @@
 //! Traces of messages.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::ids::{Offset, PartitionId, TopicId};
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::share::SourcePosition;
 use corelog_engine::trace::{Subject, Verdict};
+use minicbor::{Decode, Encode};
+
+use super::PagePosition;
 
 /// The messages and the groups that a trace examines.
 #[derive(Clone, Debug)]
@@ -26,8 +30,42 @@ pub struct TraceQuery {
     pub to_ms: Option<u64>,
     /// The only group to examine.
     pub group: Option<String>,
-    /// Whether to add the messages that the topic no longer has.
-    pub includes_removed: bool,
+    /// Whether the page finds where the trace starts, and adds the messages that the topic no longer has.
+    pub is_first_page: bool,
+}
+
+/// What the earlier pages of a trace have found out. The client holds it in its cursor, and a forged one misleads only itself.
+#[derive(Clone, Debug, Default, Encode, Decode)]
+pub struct TraceMemory {
+    /// The offset of the key's oldest unfinished message, in each partition that has one.
+    #[n(0)]
+    pub unfinished_from: BTreeMap<PartitionIndex, Offset>,
+    /// By the name of the group.
+    #[n(1)]
+    pub dead_letters: BTreeMap<String, DeadLetterIndex>,
+}
+
+/// Where a dead-letter topic has the records that a trace needs, so that later pages need not search it again.
+#[derive(Clone, Debug, Default, Encode, Decode)]
+pub struct DeadLetterIndex {
+    /// The dead-letter topic, once it exists.
+    #[n(0)]
+    pub topic: Option<TopicId>,
+    /// The offset up to which each of its partitions was searched.
+    #[n(1)]
+    pub ends: BTreeMap<PartitionIndex, Offset>,
+    /// The latest dead letters of each message that may belong to the trace.
+    #[n(2)]
+    pub records: BTreeMap<SourcePosition, Vec<PagePosition>>,
+    /// The other messages that the search has looked for, because traced ones wait for them.
+    #[n(3)]
+    pub blockers: BTreeSet<SourcePosition>,
+    /// The number of all dead letters of each traced partition.
+    #[n(4)]
+    pub counts: BTreeMap<PartitionIndex, u64>,
+    /// Whether `records` has reached its limit, and so serves only the current page.
+    #[n(5)]
+    pub is_truncated: bool,
 }
 
 /// One page of a trace.
@@ -37,6 +75,8 @@ pub struct Trace {
     pub subjects: Vec<Subject>,
     /// The groups, by name.
     pub groups: Vec<GroupVerdicts>,
+    /// For the next page.
+    pub memory: TraceMemory,
     /// What is gone or could not be examined.
     pub notes: BTreeSet<String>,
 }

@@ -295,6 +295,7 @@ fn consumer_groups_are_traced_over_several_pages() {
     let mut expected = ["c done; d unread"; 60];
     expected[52] = "c dead_lettered(delivered, invalid, dead_lettered); d unread";
     expected[55..].fill("c unread; d unread");
+    expected.rotate_left(52);
     expect(&fixture, key("a"), &expected);
     expect(
         &fixture,
@@ -305,6 +306,7 @@ fn consumer_groups_are_traced_over_several_pages() {
     for (body, status) in [
         (json!({}), 400),
         (json!({ "offset": 1 }), 400),
+        (json!({ "message_key": "a", "cursor": "AAAA" }), 400),
         (json!({ "message_key": "a", "message_id": "a" }), 400),
         (json!({ "partition": 0, "offset": u64::MAX }), 400),
         (json!({ "message_key": "a", "partition": 1 }), 404),
@@ -312,6 +314,80 @@ fn consumer_groups_are_traced_over_several_pages() {
         let response = fixture.request("POST", "/v1/topics/t/messages:trace", &body);
         assert_eq!(response.0, status, "{body}");
     }
+}
+
+#[test]
+fn trace_starts_with_the_unfinished_messages_of_a_key() {
+    for order in ["none", "key", "partition"] {
+        let fixture = Fixture::standalone();
+        fixture.create_topic("t", 1, json!({ "corelog.order": order }));
+        fixture.publish("t", &[("a", "x"); 5]);
+        for _ in 0..3 {
+            fixture.ack("g", &fixture.lease("g", "t", 1));
+        }
+        retry_later(&fixture, &fixture.lease("g", "t", 1));
+        let successor = if order == "none" {
+            "g unread"
+        } else {
+            "g blocked"
+        };
+        let mut expected = ["g done"; 5];
+        expected[..2].copy_from_slice(&["g retrying(delivered, timeout)", successor]);
+        let traced = expect(&fixture, key("a"), &expected);
+        let offsets = Vec::from_iter(traced.iter().map(|message| &message["offset"]));
+        assert_eq!(json!(offsets), json!([3, 4, 0, 1, 2]));
+    }
+}
+
+#[test]
+fn trace_of_many_pages_searches_the_dead_letters_once() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 2, json!({}));
+    let publish = |partition: u32, key: &str, payload: &str, count: usize| {
+        let message = json!({ "partition": partition, "message_key": key, "payload": payload });
+        fixture.publish_json("t", json!(vec![message; count]));
+    };
+    let fail = |count: usize| {
+        fixture.nack("g", &fixture.lease("g", "t", count), "permanent", "invalid");
+    };
+    // These are in the first partition of the dead-letter topic, which every trace must search.
+    const OTHER_BYTES: u64 = 40 * 25_000;
+    for _ in 0..4 {
+        publish(0, "other", &"x".repeat(25_000), 10);
+        fail(10);
+    }
+    for _ in 0..6 {
+        publish(1, "a", "x", 50);
+        fail(1);
+        fixture.ack("g", &fixture.lease("g", "t", 49));
+    }
+    corelog_steps::delivery::growth::await_dead_letters(&fixture, 46);
+    publish(1, "a", "x", 1);
+    let last = fixture.lease("g", "t", 1);
+
+    let fetched = || {
+        let counter = "corelog_fetched_bytes_total";
+        fixture.broker().counter(counter).unwrap()
+    };
+    let before = fetched();
+    let first_page = std::cell::Cell::new(Some(last));
+    let post = |body: &Value| {
+        let page = fixture.call("POST", "/v1/topics/t/messages:trace", body);
+        // A later page must also find a dead letter that is newer than the search.
+        if let Some(last) = first_page.take() {
+            fixture.nack("g", &last, "permanent", "invalid");
+        }
+        page
+    };
+    let traced = collect(json!({ "message_key": "a", "partition": 1 }), post);
+    let states = summarize(&traced);
+    assert_eq!(states.len(), 301);
+    for (offset, state) in states.iter().enumerate() {
+        let is_dead = state.starts_with("g dead_lettered");
+        assert_eq!(is_dead, offset % 50 == 0, "{offset}: {state}");
+    }
+    let bytes = fetched() - before;
+    assert!((OTHER_BYTES..2 * OTHER_BYTES).contains(&bytes), "{bytes}");
 }
 
 #[test]

@@ -90,6 +90,8 @@ pub(crate) struct Scope {
     pub topic: Option<TopicId>,
     /// The start and end offset of each partition.
     pub ranges: Vec<(Offset, Offset)>,
+    /// If set, a scan reads only the batches that have these records.
+    pub records: Option<BTreeSet<PagePosition>>,
     /// The dead letters that have not reached that topic, in the retry logs that have responded.
     known_pending: u64,
     /// Whether the request has asked the retry logs, and all have responded.
@@ -104,6 +106,12 @@ impl Scope {
 
     /// The first position at or after `from` that has a record.
     fn seek(&self, from: PagePosition) -> Option<PagePosition> {
+        if let Some(records) = &self.records {
+            return records.range(from..).copied().find(|record| {
+                let range = self.ranges.get(record.partition.get() as usize);
+                range.is_some_and(|&(start, end)| (start..end).contains(&record.offset))
+            });
+        }
         self.ranges
             .iter()
             .zip(0..)
@@ -353,6 +361,7 @@ impl DeadLetters<'_> {
                     .unwrap_or(policy.dead_letter_topic),
                 topic: None,
                 ranges: Vec::new(),
+                records: None,
                 known_pending: 0,
                 is_pending_complete: false,
             })
@@ -466,6 +475,7 @@ impl DeadLetters<'_> {
         let mut entries = Vec::new();
         let mut next = scope.seek(start);
         let mut retained_bytes = 0;
+        let read_bytes = scope.records.as_ref().map_or(READ_BYTES, |_| 1);
         let mut reservation = Reservation::new(&self.service.shard.pools, Pool::Responses);
         for _ in 0..PAGE_READS_MAX {
             let has_capacity = entries.len() < size && retained_bytes < PAGE_BYTES;
@@ -476,7 +486,7 @@ impl DeadLetters<'_> {
                 break;
             };
             let (read, _read_reservation) = match self
-                .read_batches(PartitionId { topic, partition }, offset, READ_BYTES)
+                .read_batches(PartitionId { topic, partition }, offset, read_bytes)
                 .await
             {
                 Ok(read) => read,

@@ -17,30 +17,32 @@ pub(crate) async fn trace_messages(
     service
         .topics()
         .read_for(TopicAccess::Read, topic, |_| ())?;
-    let request = context.parse(validate_trace).await?;
+    let mut request = context.parse(validate_trace).await?;
     let has_dead_letters = service.topics().receives_dead_letters(topic);
     let query = service
         .topics()
         .read_for(TopicAccess::Read, topic, |topic| {
             request.query(topic, has_dead_letters)
         })??;
-    if query.includes_removed {
+    if query.is_first_page {
         context.reserve_entries(query.partitions.len()).await?;
     }
     // The body has been parsed, so its memory is released before the search.
     context.body_reservation = None;
 
+    let memory = std::mem::take(&mut request.memory);
+    let tracer = service.traces().begin(&query, memory).await?;
     let Found {
         mut page,
         reservation,
         ..
-    } = read_page(context, topic, &request.search).await?;
+    } = read_page(context, topic, &request.search(tracer.memory())).await?;
     let stored = page.messages.drain(..).map(subject).collect();
     // The reads of the trace wait for the same memory pool, so they could wait for this reservation.
     drop(reservation);
-    let (trace, reservation) = service.traces().trace(&query, stored).await?;
+    let (trace, reservation) = tracer.finish(stored).await?;
     let bytes = reservation.bytes();
     context.response_reservation = Some(reservation);
-    let encode = move || trace_response(&query.topic, trace, page);
+    let encode = move || trace_response(&query.topic, &request, trace, page);
     Ok(offload_if_large(&service, bytes, encode).await)
 }

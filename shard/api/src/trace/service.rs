@@ -7,40 +7,36 @@
 //! 3. The groups, the reads and the time of a page are bounded, and its results are reserved. Whatever a limit or a failure
 //!    leaves out is reported, in a note or in a verdict.
 
+mod dead_letters;
 mod groups;
 mod reads;
 mod removed;
+mod unfinished;
 
-use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use corelog_engine::ids::{PartitionId, PartitionIndex};
+use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::share::{
-    DeadLetter, DeadLetterState, Inspect, InspectedMessage, Inspection, SourcePosition, Stage,
-    secret_hash,
+    DeadLetterState, Inspect, InspectedMessage, Inspection, SourcePosition, Stage, secret_hash,
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_engine::time::Monotonic;
-use corelog_engine::trace::{
-    Coverage, DeadLetterSummary, Event, Evidence, Reader, State, Subject, Verdict, decide,
-};
-use corelog_net::operations::trace::{GroupVerdicts, Trace, TraceQuery};
+use corelog_engine::trace::{Event, Evidence, Reader, State, Subject, Verdict, decide};
+use corelog_net::operations::trace::{GroupVerdicts, Trace, TraceMemory, TraceQuery};
 use corelog_runtime::tenants::consume_budget;
 
+use self::dead_letters::FoundDeadLetters;
 use self::groups::{RetryLogs, TracedGroup};
 use crate::counters::{AdmissionRejection, Counter};
 use crate::reservation::{Pool, Reservation};
 use crate::service::{Routing, Service};
 
-/// The search for removed messages, and then the examination of the groups, start no read after this many milliseconds.
+/// The search for removed and unfinished messages, and then the examination of the groups, start no read after this many milliseconds.
 const PHASE_MS: u64 = 5_000;
 
 /// The same phases each read at most this many copies from retry logs.
 const COPY_READS_MAX: usize = 512;
-
-/// The number of a message's latest dead letters that are kept.
-const DEAD_LETTERS_MAX: usize = 4;
 
 /// The memory of a message or a verdict and of its JSON, without its texts.
 const ENTRY_BYTES: usize = 2_048;
@@ -62,12 +58,12 @@ impl Service {
 }
 
 impl Traces<'_> {
-    /// Traces the `stored` messages that a search has found. Returns the memory that is reserved for the response.
-    pub async fn trace(
+    /// Starts a page. On the first one, finds the removed messages and where the unfinished ones begin.
+    pub async fn begin(
         self,
         query: &TraceQuery,
-        stored: Vec<Subject>,
-    ) -> Result<(Trace, Reservation), DetailedRejection> {
+        memory: TraceMemory,
+    ) -> Result<Tracer<'_>, DetailedRejection> {
         let service = self.service;
         service.authorize_topic(TopicAccess::Read, query.source)?;
         if let Some(group) = &query.group {
@@ -75,62 +71,39 @@ impl Traces<'_> {
         }
         let mut tracer = Tracer {
             // An unavailable group must not hold up the others.
-            service: &service.with_routing(Routing::ClusterWithoutRetries),
+            service: service.with_routing(Routing::ClusterWithoutRetries),
             query,
+            memory,
+            groups: Vec::new(),
+            removed: Vec::new(),
+            unfinished: BTreeMap::new(),
             notes: BTreeSet::new(),
             reservation: Reservation::new(&service.shard.pools, Pool::Descriptions),
             deadline: Monotonic(0),
             copy_reads_left: 0,
         };
-        let mut trace = tracer.run(stored).await?;
-        // Rights may have been revoked during the reads.
-        service.authorize_topic(TopicAccess::Read, query.source)?;
-        trace
-            .groups
-            .retain(|traced| service.permits(Action::Group(GroupAccess::Describe, &traced.group)));
-        Ok((trace, tracer.reservation))
-    }
-}
-
-/// What the dead-letter topic of a group has of the traced messages, and of those that they wait for.
-struct FoundDeadLetters {
-    /// The latest ones of each message, by their failure sequence.
-    latest: BTreeMap<SourcePosition, BTreeMap<u64, DeadLetterSummary>>,
-    /// The number of all dead letters of each traced partition.
-    counts: BTreeMap<PartitionIndex, Cell<u64>>,
-    coverage: Coverage,
-}
-
-impl FoundDeadLetters {
-    fn none() -> Self {
-        Self {
-            latest: BTreeMap::new(),
-            counts: BTreeMap::new(),
-            coverage: Coverage::Complete,
+        let groups = tracer.subscribed_groups();
+        if query.is_first_page {
+            tracer.start_phase();
+            tracer.find_blockers(&groups).await;
+            tracer.removed = tracer.find_removed(&groups).await?;
+            tracer.find_unfinished(&groups).await;
         }
-    }
-
-    fn of(&self, subject: &Subject) -> impl Iterator<Item = &DeadLetterSummary> {
-        self.latest
-            .get(&subject.position)
-            .into_iter()
-            .flat_map(BTreeMap::values)
-    }
-
-    /// A topic that was replaced or created again looks complete, but has fewer than the retry log has published.
-    fn coverage_of(&self, partition: PartitionIndex, inspection: &Inspection) -> Coverage {
-        let count = self.counts.get(&partition).map_or(0, Cell::get);
-        match self.coverage {
-            Coverage::Complete if count < inspection.published_dead_letters => Coverage::Retained,
-            coverage => coverage,
-        }
+        tracer.groups = groups;
+        Ok(tracer)
     }
 }
 
 /// The work on one page.
-struct Tracer<'a> {
-    service: &'a Service,
+pub struct Tracer<'a> {
+    service: Service,
     query: &'a TraceQuery,
+    memory: TraceMemory,
+    /// The groups that have retry logs.
+    groups: Vec<TracedGroup>,
+    removed: Vec<Subject>,
+    /// The oldest unfinished message that this page has come across in each partition.
+    unfinished: BTreeMap<PartitionIndex, Offset>,
     notes: BTreeSet<String>,
     reservation: Reservation,
     /// The end of the current phase.
@@ -139,19 +112,24 @@ struct Tracer<'a> {
 }
 
 impl Tracer<'_> {
-    async fn run(&mut self, mut subjects: Vec<Subject>) -> Result<Trace, DetailedRejection> {
+    /// What the trace has found out so far.
+    pub fn memory(&self) -> &TraceMemory {
+        &self.memory
+    }
+
+    /// Traces the stored messages that a search has found. Returns the memory that is reserved for the response.
+    pub async fn finish(
+        mut self,
+        mut subjects: Vec<Subject>,
+    ) -> Result<(Trace, Reservation), DetailedRejection> {
         for subject in &subjects {
             self.reserve(subject.text_bytes())?;
         }
-        let mut groups = self.subscribed_groups();
-        if self.query.includes_removed {
-            self.start_phase();
-            subjects.extend(self.find_removed(&groups).await?);
-        }
-        // Retention may have removed a message since the search found it.
+        subjects.append(&mut self.removed);
         subjects.sort_by_key(|subject| subject.position);
         subjects.dedup_by_key(|subject| subject.position);
 
+        let mut groups = std::mem::take(&mut self.groups);
         let mut verdicts = Vec::new();
         if !subjects.is_empty() {
             self.mark_unstable(&mut subjects).await;
@@ -162,11 +140,21 @@ impl Tracer<'_> {
                 verdicts.push(self.examine(group, &subjects, inspections).await?);
             }
         }
-        Ok(Trace {
+        // Rights may have been revoked during the reads.
+        let service = &self.service;
+        service.authorize_topic(TopicAccess::Read, self.query.source)?;
+        let is_permitted =
+            |group: &str| service.permits(Action::Group(GroupAccess::Describe, group));
+        verdicts.retain(|traced| is_permitted(&traced.group));
+        let indexes = &mut self.memory.dead_letters;
+        indexes.retain(|group, index| is_permitted(group) && !index.is_truncated);
+        let trace = Trace {
             subjects,
             groups: verdicts,
-            notes: std::mem::take(&mut self.notes),
-        })
+            memory: self.memory,
+            notes: self.notes,
+        };
+        Ok((trace, self.reservation))
     }
 
     /// A search labels only the records of transactions, but an open one also holds back the others that follow it.
@@ -226,9 +214,8 @@ impl Tracer<'_> {
     ) -> Result<GroupVerdicts, Rejection> {
         let mut known = inspections.iter().flatten();
         let dead_letters = if known.any(|inspection| inspection.has_dead_letters) {
-            let own = subjects.iter().map(|subject| subject.position);
             let blockers = inspections.iter().flatten().filter_map(paused_blocker);
-            self.dead_letters_of(group, own.chain(blockers).collect())
+            self.dead_letters_of(group, subjects, blockers.collect())
                 .await
         } else {
             FoundDeadLetters::none()
@@ -251,7 +238,7 @@ impl Tracer<'_> {
                     };
                     let coverage = dead_letters.coverage_of(partition, &inspection);
                     let has_dead_letter_of_blocker = paused_blocker(&inspection)
-                        .is_some_and(|position| dead_letters.latest.contains_key(&position));
+                        .is_some_and(|position| dead_letters.contains(position));
                     let history = inspection.history.clone();
                     let evidence = Evidence {
                         reader,
@@ -316,43 +303,6 @@ impl Tracer<'_> {
             if !is_passed(&latest) {
                 *result = latest;
             }
-        }
-    }
-
-    async fn dead_letters_of(
-        &self,
-        group: &TracedGroup,
-        positions: BTreeSet<SourcePosition>,
-    ) -> FoundDeadLetters {
-        let sources = BTreeSet::from_iter(positions.iter().map(|position| position.partition));
-        let counts = BTreeMap::from_iter(sources.iter().map(|source| (*source, Cell::new(0_u64))));
-        let is_wanted = |dead_letter: &DeadLetter| {
-            let position = position_of(dead_letter);
-            if let Some(count) = counts.get(&position.partition) {
-                count.set(count.get() + 1);
-            }
-            positions.contains(&position)
-        };
-        let mut found: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
-        self.await_dead_letter_topic(group).await;
-        let scan = self.scan_dead_letters(group, &sources, &is_wanted, |entry| {
-            let dead_letter = entry.dead_letter;
-            let own = found.entry(position_of(&dead_letter)).or_default();
-            let summary = DeadLetterSummary {
-                history: dead_letter.message.history,
-                state: entry.state,
-                is_content_omitted: dead_letter.is_content_omitted,
-            };
-            own.insert(dead_letter.sequence, summary);
-            if own.len() > DEAD_LETTERS_MAX {
-                own.pop_first();
-            }
-        });
-        let coverage = scan.await;
-        FoundDeadLetters {
-            latest: found,
-            counts,
-            coverage,
         }
     }
 
@@ -430,13 +380,6 @@ fn inspection_request(logs: &RetryLogs, subjects: &[Subject]) -> (PartitionId, I
 fn paused_blocker(inspection: &Inspection) -> Option<SourcePosition> {
     let blocker = inspection.blocker?;
     (blocker.stage == Some(Stage::Paused)).then_some(blocker.position)
-}
-
-fn position_of(dead_letter: &DeadLetter) -> SourcePosition {
-    SourcePosition {
-        partition: PartitionIndex(dead_letter.partition),
-        offset: dead_letter.message.offset,
-    }
 }
 
 fn unavailable(rejection: Rejection) -> Verdict {

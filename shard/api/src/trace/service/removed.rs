@@ -6,9 +6,7 @@ use bytes::Bytes;
 use corelog_batch::headers::stable_message_id;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::rejection::DetailedRejection;
-use corelog_engine::share::{
-    DeadLetter, FindCopies, INSPECTED_MAX, Message, SourcePosition, secret_hash,
-};
+use corelog_engine::share::{FindCopies, INSPECTED_MAX, Message, SourcePosition, secret_hash};
 use corelog_engine::trace::{Coverage, Subject};
 use corelog_net::operations::trace::TraceQuery;
 
@@ -23,7 +21,7 @@ const REMOVED_MAX: usize = 50;
 const REMOVED_BYTES_MAX: usize = 256 << 10;
 
 /// Maximum number of a group's retry logs that are asked for copies.
-const RETRY_LOGS_MAX: usize = 256;
+pub(super) const RETRY_LOGS_MAX: usize = 256;
 
 /// The messages that match the query and may have been removed.
 struct Candidates<'a> {
@@ -84,19 +82,16 @@ impl Tracer<'_> {
             found: BTreeMap::new(),
             is_truncated: false,
         };
-        let is_wanted = |dead_letter: &DeadLetter| {
-            let partition = PartitionIndex(dead_letter.partition);
-            let message = &dead_letter.message;
-            ends.get(&partition)
-                .is_some_and(|end| message.offset < *end)
-                && selects(query, partition, message)
-        };
-        let sources = ends.keys().copied().collect();
         for group in groups {
             let has_all_copies = self.find_copies(group, &ends, &mut candidates).await;
-            let scan = self.scan_dead_letters(group, &sources, &is_wanted, |entry| {
-                let dead_letter = entry.dead_letter;
-                candidates.add(PartitionIndex(dead_letter.partition), &dead_letter.message);
+            let scan = self.index_dead_letters(group, &[], |partition, message| {
+                if ends
+                    .get(&partition)
+                    .is_some_and(|end| message.offset < *end)
+                    && selects(query, partition, message)
+                {
+                    candidates.add(partition, message);
+                }
             });
             if matches!(scan.await, Coverage::Partial | Coverage::Denied) || !has_all_copies {
                 self.notes.insert(format!(
@@ -213,7 +208,7 @@ impl Tracer<'_> {
 
     /// Reads the position, because only that tells whether compaction has removed its message.
     async fn is_removed(&mut self, SourcePosition { partition, offset }: SourcePosition) -> bool {
-        let service = self.service;
+        let service = self.service.clone();
         let source = self.source(partition);
         match service.dead_letters().read_batches(source, offset, 1).await {
             Ok((read, _reservation)) if !read.batches.is_empty() => {
@@ -235,12 +230,20 @@ impl Tracer<'_> {
     }
 }
 
-fn selects(query: &TraceQuery, partition: PartitionIndex, message: &Message) -> bool {
+pub(super) fn selects(query: &TraceQuery, partition: PartitionIndex, message: &Message) -> bool {
     let timestamp_ms = u64::try_from(message.timestamp_ms).unwrap_or(0);
+    query.from_ms.is_none_or(|from_ms| timestamp_ms >= from_ms)
+        && query.to_ms.is_none_or(|to_ms| timestamp_ms < to_ms)
+        && selects_at_any_time(query, partition, message)
+}
+
+pub(super) fn selects_at_any_time(
+    query: &TraceQuery,
+    partition: PartitionIndex,
+    message: &Message,
+) -> bool {
     (query.key.is_none() || query.key.as_deref() == message.key.as_deref())
         && query.offset.is_none_or(|offset| offset == message.offset)
-        && query.from_ms.is_none_or(|from_ms| timestamp_ms >= from_ms)
-        && query.to_ms.is_none_or(|to_ms| timestamp_ms < to_ms)
         && query
             .message_id
             .as_ref()
