@@ -74,6 +74,8 @@ pub(crate) struct Fetcher {
     is_ordered: bool,
     /// The number of messages that may be leased beyond the caller's capacity.
     pub prefetch: usize,
+    /// Whether unordered messages are also worth leasing in advance.
+    pub prefetches_unordered: bool,
 }
 
 impl Fetcher {
@@ -88,6 +90,7 @@ impl Fetcher {
             requested: 0,
             is_ordered: false,
             prefetch: 0,
+            prefetches_unordered: false,
         }
     }
 
@@ -150,9 +153,9 @@ impl Fetcher {
             && current.all(|leader| leader.empty_at_ms.is_some_and(|sent_ms| sent_ms >= at_ms))
     }
 
-    /// The number of ordered messages that are worth leasing in advance for one handler.
+    /// The number of messages that are worth leasing in advance for one handler.
     pub fn lookahead(&self, leases: &Leases) -> usize {
-        if self.is_ordered {
+        if self.is_ordered || self.prefetches_unordered {
             leases.lookahead.messages
         } else {
             0

@@ -112,6 +112,7 @@ enum NackClass {
     Transient,
     Permanent,
     Unprocessed,
+    Unavailable,
     Gap,
 }
 
@@ -131,11 +132,18 @@ impl Nack {
         Self::new(NackClass::Unprocessed, "")
     }
 
-    /// Replaces the backoff of a transient failure. The broker rejects more than 30 days.
+    /// Like [`Nack::unprocessed`], for a handler that can process no message at present. A `Worker` then reports `reason` as a
+    /// stall and leases only a probe about once a second, until the handler of a probe has another result.
+    pub fn unavailable(reason: impl AsRef<str>) -> Self {
+        Self::new(NackClass::Unavailable, reason.as_ref())
+    }
+
+    /// Makes the message wait this long, with the later messages of its ordered key. The delay replaces the backoff of a
+    /// transient failure, and an unprocessed message still uses no attempt. The broker rejects more than 30 days.
     #[must_use]
     pub fn with_delay_ms(self, delay_ms: u64) -> Self {
         Self {
-            delay_ms: (self.class == NackClass::Transient).then_some(delay_ms),
+            delay_ms: (self.class != NackClass::Permanent).then_some(delay_ms),
             ..self
         }
     }
@@ -158,19 +166,26 @@ impl Nack {
         matches!(self.class, NackClass::Transient | NackClass::Permanent)
     }
 
+    /// The reason of [`Nack::unavailable`].
+    pub(crate) fn unavailability(&self) -> Option<&str> {
+        (self.class == NackClass::Unavailable).then_some(self.error.as_str())
+    }
+
     /// Encodes the outcome, without offsets and receipt.
     pub(super) fn to_batch(&self) -> AcknowledgementBatch {
         AcknowledgementBatch {
             acknowledge_types: vec![match self.class {
                 NackClass::Permanent => AcknowledgementBatch::REJECT,
                 NackClass::Gap => AcknowledgementBatch::GAP,
-                NackClass::Transient | NackClass::Unprocessed => AcknowledgementBatch::RELEASE,
+                NackClass::Transient | NackClass::Unprocessed | NackClass::Unavailable => {
+                    AcknowledgementBatch::RELEASE
+                }
             }],
             error: self.error.clone(),
             delay_ms: self
                 .delay_ms
                 .map_or(-1, |delay_ms| delay_ms.try_into().unwrap_or(i64::MAX)),
-            is_return: self.class == NackClass::Unprocessed,
+            is_return: matches!(self.class, NackClass::Unprocessed | NackClass::Unavailable),
             ..AcknowledgementBatch::default()
         }
     }

@@ -436,6 +436,16 @@ fn runs_are_as_long_as_the_handler_is_fast() {
 }
 
 #[test]
+fn unordered_messages_are_leased_in_advance_only_on_request() {
+    let mut consumer = Consumer::new();
+    let message = consumer.lease(&[(0, 0)], batch()).remove(0);
+    consumer.settle(&message, Ok(()), 0);
+    assert_eq!(consumer.fetcher.lookahead(&consumer.leases), 0);
+    consumer.fetcher.prefetches_unordered = true;
+    assert_eq!(consumer.fetcher.lookahead(&consumer.leases), 8);
+}
+
+#[test]
 fn long_error_is_truncated_between_characters() {
     assert_eq!(
         Nack::transient("€".repeat(400)),

@@ -9,6 +9,7 @@
 mod handlers;
 mod lookup;
 mod membership;
+mod pace;
 mod payloads;
 mod refresh;
 mod worker;

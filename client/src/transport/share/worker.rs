@@ -2,15 +2,18 @@
 //!
 //! Invariants:
 //! 1. The worker requests only as many messages as it can start immediately. From ordered topics, where a key's next message
-//!    takes a round trip, it also requests those that it expects to finish within a fraction of a second.
+//!    takes a round trip, or if asked to, it also requests those that it expects to finish within a fraction of a second.
 //! 2. A handler is dropped as soon as its lease is lost, before any handler is started or polled.
+//! 3. While its [`Pace`] is limited, the worker leases nothing in advance.
 
+use std::num::NonZeroU32;
 use std::pin::pin;
 use std::task::Context;
 
 use super::ShareConsumer;
 use super::handlers::Handlers;
-use crate::core::share::{PROBE_WAIT_MS, Settlement};
+use super::pace::Pace;
+use crate::core::share::{DeliveryId, PROBE_WAIT_MS, Settlement};
 use crate::core::{LostLease, Message, Nack, ShareCounts};
 use crate::transport::{ClientError, Runtime};
 
@@ -25,7 +28,7 @@ const PREFETCH_MAX: usize = 4_096;
 pub enum WorkerEvent {
     /// A lease was lost. If its handler was still running, it was canceled.
     LeaseLost(LostLease),
-    /// The worker is retrying after this error.
+    /// The worker is retrying after this error, or probing after this [`Nack::unavailable`].
     Stalled(String),
     /// The retries have succeeded.
     Resumed,
@@ -66,6 +69,15 @@ struct Limits {
     messages: u64,
     idle_timeout_ms: u64,
     shutdown_timeout_ms: u64,
+    pace: Pace<DeliveryId>,
+}
+
+/// What keeps a worker from processing messages.
+#[derive(Debug, PartialEq, Eq)]
+enum Stall {
+    Consumer,
+    /// Each new reason is reported, because it may need another remedy.
+    Handler(String),
 }
 
 impl<R: Runtime> Worker<R> {
@@ -76,6 +88,7 @@ impl<R: Runtime> Worker<R> {
             messages: u64::MAX,
             idle_timeout_ms: u64::MAX,
             shutdown_timeout_ms: 30_000,
+            pace: Pace::new(),
         };
         Self {
             consumer,
@@ -86,9 +99,23 @@ impl<R: Runtime> Worker<R> {
 }
 
 impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
-    /// Stops after this many deliveries. Each attempt counts.
+    /// Stops after this many deliveries. Each attempt counts, but [`Nack::unavailable`] does not.
     pub fn messages_max(mut self, messages: u64) -> Self {
         self.limits.messages = messages;
+        self
+    }
+
+    /// Starts at most this many handlers a second, evenly spaced. After a pause, those of a tenth of a second may start
+    /// together. The other messages are not leased meanwhile, so other workers can take them.
+    pub fn rate_max(mut self, per_second: NonZeroU32) -> Self {
+        self.limits.pace.limit_rate(per_second);
+        self
+    }
+
+    /// Leases up to a quarter of a second of work in advance from unordered topics too. Otherwise each handler waits for a
+    /// fetch, which limits fast ones. Other workers cannot take those messages, and a crash lets their leases expire.
+    pub fn prefetch_unordered(mut self) -> Self {
+        self.consumer.fetcher.prefetches_unordered = true;
         self
     }
 
@@ -132,7 +159,7 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
         self.consumer.leases.is_auto_extended = true;
         let mut result = Ok(());
         let mut is_stopping = false;
-        let mut is_stalled = false;
+        let mut stall = None;
         let mut active_at_ms = self.consumer.now_ms();
         let mut cancel_at_ms = None;
         loop {
@@ -145,11 +172,11 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
                 running.retain(|id| self.consumer.leases.contains(id));
             }
             self.start_handlers(&mut running, &mut handler);
-            running.poll(|id, settlement| self.consumer.settle(id, settlement));
-            self.report(&mut is_stalled);
+            running.poll(|id, settlement| self.finish(id, settlement, is_stopping));
+            self.report(&mut stall);
 
             let now_ms = self.consumer.now_ms();
-            if self.consumer.leases.count() > 0 || is_stalled {
+            if self.consumer.leases.count() > 0 || stall.is_some() {
                 active_at_ms = now_ms + 1;
             }
             let last_probe_ms = active_at_ms
@@ -164,8 +191,10 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
             // The handlers may have taken a while.
             self.consumer.leases.review(now_ms);
             let has_lost = lost != self.consumer.counts().lost;
-            let capacity = self.plan_fetch(running.count());
-            let can_start = running.count() < self.limits.concurrency
+            let capacity = self.plan_fetch(running.count(), now_ms);
+            let wake_at_ms = self.limits.pace.wake_at_ms(now_ms);
+            let until_ms = wake_at_ms.min(cancel_at_ms.unwrap_or(u64::MAX));
+            let can_start = self.openings(running.count(), now_ms) > 0
                 && (self.consumer.leases.buffered() > 0 || self.consumer.queue.has_loaded());
             let mut has_yielded = false;
             let is_interrupted = |context: &mut Context<'_>| {
@@ -180,11 +209,7 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
                 }
                 std::mem::replace(&mut has_yielded, true) && is_woken
             };
-            result = result.and(
-                self.consumer
-                    .step(capacity, cancel_at_ms.unwrap_or(u64::MAX), is_interrupted)
-                    .await,
-            );
+            result = result.and(self.consumer.step(capacity, until_ms, is_interrupted).await);
             is_stopping |= result.is_err();
         }
         running.retain(|id| {
@@ -193,17 +218,26 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
             false
         });
         result = result.and(self.consumer.shut_down().await);
-        self.report(&mut is_stalled);
+        self.report(&mut stall);
         result.map(|()| self.consumer.counts())
     }
 
+    /// The number of handlers that the concurrency and the pace allow to start now.
+    fn openings(&self, running: usize, now_ms: u64) -> usize {
+        (self.limits.concurrency - running).min(self.limits.pace.permits(now_ms))
+    }
+
     /// Sets the prefetch, and returns the number of messages that could be started now.
-    fn plan_fetch(&mut self, running: usize) -> usize {
+    fn plan_fetch(&mut self, running: usize, now_ms: u64) -> usize {
         let concurrency = self.limits.concurrency;
+        let openings = self.openings(running, now_ms);
         let fetcher = &mut self.consumer.fetcher;
-        let prefetch = concurrency
-            .saturating_mul(fetcher.lookahead(&self.consumer.leases))
-            .min(PREFETCH_MAX);
+        let lookahead = if self.limits.pace.is_limited() {
+            0
+        } else {
+            fetcher.lookahead(&self.consumer.leases)
+        };
+        let prefetch = concurrency.saturating_mul(lookahead).min(PREFETCH_MAX);
         let leases_max = concurrency
             .saturating_mul(LEASES_PER_SLOT_MAX)
             .saturating_add(2 * prefetch);
@@ -211,7 +245,7 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
             return 0;
         }
         let messages = self.limits.messages.try_into().unwrap_or(usize::MAX);
-        let capacity = (concurrency - running).min(messages);
+        let capacity = openings.min(messages);
         fetcher.prefetch = prefetch.min(messages - capacity);
         capacity
     }
@@ -221,26 +255,42 @@ impl<R: Runtime, E: FnMut(WorkerEvent)> Worker<R, E> {
         running: &mut Handlers<F>,
         handler: &mut impl FnMut(Message) -> F,
     ) {
-        let consumer = &mut self.consumer;
-        while (self.limits.messages == 0 || running.count() < self.limits.concurrency)
-            && let Some(message) = consumer.next_message()
+        let now_ms = self.consumer.now_ms();
+        while (self.limits.messages == 0 || self.openings(running.count(), now_ms) > 0)
+            && let Some(message) = self.consumer.next_message()
         {
             let id = message.delivery;
             if self.limits.messages == 0 {
-                consumer.settle(id, Err(Nack::unprocessed()));
+                self.consumer.settle(id, Err(Nack::unprocessed()));
                 continue;
             }
             self.limits.messages -= 1;
+            self.limits.pace.on_started(id, now_ms);
             running.start(id, handler(message));
         }
     }
 
-    fn report(&mut self, is_stalled: &mut bool) {
+    fn finish(&mut self, id: DeliveryId, settlement: Settlement, is_stopping: bool) {
+        if let Some(reason) = settlement.as_ref().err().and_then(Nack::unavailability) {
+            self.limits.pace.suspend(id, reason, self.consumer.now_ms());
+            self.limits.messages += u64::from(!is_stopping);
+        } else {
+            self.limits.pace.on_finished(id);
+        }
+        self.consumer.settle(id, settlement);
+    }
+
+    fn report(&mut self, reported: &mut Option<Stall>) {
         for lost in self.consumer.leases.take_lost() {
             (self.on_event)(WorkerEvent::LeaseLost(lost));
         }
-        let reason = self.consumer.stall_reason();
-        if std::mem::replace(is_stalled, reason.is_some()) != reason.is_some() {
+        let of_handler = self.limits.pace.stall_reason();
+        let (stall, reason) = match self.consumer.stall_reason() {
+            Some(reason) => (Some(Stall::Consumer), Some(reason)),
+            None => (of_handler.map(String::from).map(Stall::Handler), of_handler),
+        };
+        if *reported != stall {
+            *reported = stall;
             (self.on_event)(reason.map_or(WorkerEvent::Resumed, |reason| {
                 WorkerEvent::Stalled(reason.into())
             }));
