@@ -54,7 +54,7 @@ enum Command {
     /// Publish arguments, or the lines of a file or standard input, as records.
     #[command(visible_alias = "produce")]
     Publish(command::publish::PublishArguments),
-    /// Print the records of a topic, or run a command for each.
+    /// Print the records of a topic, run a command for each, or send each to an HTTP handler.
     Consume(command::consume::ConsumeArguments),
     /// Find messages by key, id, header, text and time.
     Search(command::search::SearchArguments),

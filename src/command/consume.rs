@@ -2,6 +2,8 @@
 
 mod decoder;
 pub mod exec;
+mod post;
+mod retry_after;
 mod share;
 
 use std::collections::BTreeSet;

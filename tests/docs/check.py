@@ -176,7 +176,7 @@ def missing_names(line):
             if name not in settings:
                 yield f"the setting {name}"
     for name in re.findall(r"(?<![\w/-])corelog_\w+\b(?![*:/.])", line):
-        if re.sub("_(bucket|count|sum)$", "", name) not in reference_names("metrics", "canary", "mirror"):
+        if re.sub("_(bucket|count|sum)$", "", name) not in reference_names("metrics", "canary", "mirror", "handlers"):
             yield f"the metric {name}"
     for name in re.findall(r"\bCORELOG_\w+\b(?!\*)", line):
         if name.removeprefix("CORELOG_").lower() not in settings and name not in source_names():

@@ -21,21 +21,37 @@ const CONNECTIONS_MAX: usize = 64;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
+/// Returns the response for a path.
+type Pages = dyn Fn(&str) -> Response<String> + Send + Sync;
+
 /// Serves `registry` in a task of the current runtime, and returns a note with the address.
 ///
 /// # Errors
 /// If `address`, the value of `--metrics-listen`, cannot be bound.
 pub async fn start(address: SocketAddr, registry: Arc<Registry>) -> Result<String, Error> {
-    let context = format!("failed to listen on --metrics-listen {address}");
+    let pages = move |path: &str| respond(&registry, path);
+    start_with("--metrics-listen", address, pages).await
+}
+
+/// Like [`start`], for a client that has more pages than [`respond`] serves.
+///
+/// # Errors
+/// If `address`, the value of `flag`, cannot be bound.
+pub async fn start_with(
+    flag: &str,
+    address: SocketAddr,
+    pages: impl Fn(&str) -> Response<String> + Send + Sync + 'static,
+) -> Result<String, Error> {
+    let context = format!("failed to listen on {flag} {address}");
     let listener = TcpListener::bind(address).await;
     let listener = listener.map_err(|error| Error::io(context, &error))?;
     let address = listener.local_addr().unwrap_or(address);
-    tokio::spawn(serve(listener, registry));
+    tokio::spawn(serve(listener, Arc::new(pages)));
     Ok(format!("serving metrics on http://{address}/metrics"))
 }
 
 /// Serves one request per connection.
-async fn serve(listener: TcpListener, registry: Arc<Registry>) {
+async fn serve(listener: TcpListener, pages: Arc<Pages>) {
     let mut connections = JoinSet::new();
     loop {
         while connections.try_join_next().is_some() {}
@@ -47,12 +63,9 @@ async fn serve(listener: TcpListener, registry: Arc<Registry>) {
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
-        let registry = Arc::clone(&registry);
+        let pages = Arc::clone(&pages);
         let service = service_fn(move |request: Request<hyper::body::Incoming>| {
-            std::future::ready(Ok::<_, Infallible>(respond(
-                &registry,
-                request.uri().path(),
-            )))
+            std::future::ready(Ok::<_, Infallible>(pages(request.uri().path())))
         });
         connections.spawn(async move {
             let mut builder = http1::Builder::new();

@@ -12,18 +12,18 @@ use std::time::Duration;
 use corelog_client::core::{Message, Nack};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::{ChildStderr, Command};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use self::guard::Guarded;
+use super::retry_after;
 use crate::command::spool::Spool;
 use crate::output::Output;
+use crate::units::format_duration_ms;
 
 /// The exit status for a permanent failure: `EX_DATAERR` in sysexits.h.
 const STATUS_PERMANENT: i32 = 65;
 /// The exit status that hands the message back: `EX_TEMPFAIL` in sysexits.h.
 const STATUS_RETURN: i32 = 75;
-/// How long such a message is kept first. It is available again at once, so the command would otherwise run in a busy loop.
-const RETURN_DELAY: Duration = Duration::from_secs(1);
 /// This many bytes from the end of standard error become the error text.
 const ERROR_BYTES_MAX: usize = 1_000;
 /// Longer values are omitted from the environment, whose size the kernel limits.
@@ -38,6 +38,7 @@ pub async fn run(
     group: &str,
     message: &Message,
     spool: Option<Spool>,
+    delay_ms_max: u64,
     output: &Output,
 ) -> io::Result<Result<(), Nack>> {
     let mut command = Command::new("/bin/sh");
@@ -80,11 +81,12 @@ pub async fn run(
         ..
     } = message;
     if status.code() == Some(STATUS_RETURN) {
+        let delay_ms = return_delay_ms(&String::from_utf8_lossy(&tail), delay_ms_max);
         output.note(&format!(
-            "{topic}/{partition} offset {offset}: handed back ({status})"
+            "{topic}/{partition} offset {offset}: handed back for {} ({status})",
+            format_duration_ms(delay_ms)
         ));
-        sleep(RETURN_DELAY).await;
-        return Ok(Err(Nack::unprocessed()));
+        return Ok(Err(Nack::unprocessed().with_delay_ms(delay_ms)));
     }
     output.note(&format!(
         "{topic}/{partition} offset {offset}: attempt {attempt} failed ({status})"
@@ -97,6 +99,15 @@ pub async fn run(
         Some(STATUS_PERMANENT) => Nack::permanent(error),
         _ => Nack::transient(error),
     }))
+}
+
+/// The delay of the last `Retry-After` line in the end of standard error, or else the shortest one.
+fn return_delay_ms(tail: &str, delay_ms_max: u64) -> u64 {
+    let mut fields = tail.lines().filter_map(|line| line.split_once(':'));
+    fields
+        .rfind(|(name, _)| name.eq_ignore_ascii_case("retry-after"))
+        .and_then(|(_, value)| retry_after::delay_ms(value, delay_ms_max))
+        .unwrap_or(retry_after::DELAY_MS_MIN.min(delay_ms_max))
 }
 
 fn set_variables(command: &mut Command, group: &str, message: &Message) {
@@ -134,5 +145,22 @@ async fn forward_stderr(pipe: Option<ChildStderr>, tail: &mut Vec<u8>) {
         tail.drain(..tail.len().saturating_sub(ERROR_BYTES_MAX));
         let _ = stderr.write_all(&chunk[..length]).await;
         let _ = stderr.flush().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn last_retry_after_line_chooses_the_delay() {
+        for (tail, expected) in [
+            ("", 1_000),
+            ("Retry-After: soon\n", 1_000),
+            ("Retry-After: 5\nretry-after:7\r\nserver: busy\n", 7_000),
+            ("Retry-After: 86400", 60_000),
+        ] {
+            assert_eq!(return_delay_ms(tail, 60_000), expected, "{tail}");
+        }
     }
 }

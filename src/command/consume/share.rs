@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::io::{self, BufWriter, Write};
+use std::num::NonZeroU32;
 
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
@@ -15,6 +16,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Duration, sleep, timeout};
 
 use super::decoder::RecordDecoder;
+use super::post::{Forwarder, PostArguments};
 use super::{
     ConsumeArguments, METADATA_MAX_AGE_MS, POLL_TIMEOUT_MS, Position, exec, is_stdout_closed,
 };
@@ -23,10 +25,14 @@ use crate::command::spool::Spool;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::signals::stop_on_signal;
-use crate::units::{counted, parse_duration_ms};
+use crate::units::{MILLISECONDS, counted, parse_duration_ms};
 
-/// The default concurrency without `--exec`. Each fetch waits for a disk write, so it should be large.
+/// The default concurrency for printing. Each fetch waits for a disk write, so it should be large.
 const PRINT_CONCURRENCY: u16 = 100;
+/// The default concurrency with `--post`.
+const POST_CONCURRENCY: u16 = 64;
+/// The longest delay that a broker accepts.
+const DELAY_MS_MAX: u64 = 30 * 86_400_000;
 /// Maximum number of payloads that are being downloaded or are waiting to be printed.
 const DOWNLOADS_MAX: usize = 4;
 /// How long a message waits for one of these downloads to end before it is released.
@@ -47,13 +53,22 @@ pub struct ShareArguments {
     /// CORELOG_TIMESTAMP_MS, CORELOG_ATTEMPT (from 1), CORELOG_FIRST_SEEN_MS, CORELOG_LAST_ERROR and, with
     /// corelog.order=version, CORELOG_MESSAGE_VERSION. The end of its standard error becomes the error text. It is killed
     /// if the lease is lost.
+    ///
+    /// With status 75, the message waits for a second, or as long as a line such as `Retry-After: 30` at the end of
+    /// standard error says.
     #[arg(long, value_name = "COMMAND", requires = "share", value_parser = NonEmptyStringValueParser::new())]
     #[arg(conflicts_with_all = ["format", "print_key", "key_delimiter"])]
     exec: Option<String>,
-    /// Maximum number of messages in progress. Defaults to 1 with --exec, and otherwise to 100.
+    /// Maximum number of messages in progress. Defaults to 1 with --exec, to 64 with --post, and otherwise to 100.
     #[arg(long, value_name = "N", requires = "share", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     concurrency: Option<u16>,
-    /// Lease duration, from 100ms to 1h. Leases are extended while a command runs. Defaults to the
+    /// Maximum number of messages that are started in a second. Unlimited by default.
+    #[arg(long, value_name = "N", requires = "share")]
+    rate: Option<NonZeroU32>,
+    /// The longest time for which a handler or a command can hand a message back with Retry-After.
+    #[arg(long, value_name = "DURATION", requires = "share", default_value = "1h", value_parser = MILLISECONDS.range(1..=DELAY_MS_MAX))]
+    max_retry_after: u64,
+    /// Lease duration, from 100ms to 1h. Leases are extended while a command or a request runs. Defaults to the
     /// group's setting.
     #[arg(long, value_name = "DURATION", requires = "share", value_parser = parse_lease_ms)]
     lease: Option<u32>,
@@ -64,6 +79,8 @@ pub struct ShareArguments {
     /// Exit after no message has been available for this long, such as 5s.
     #[arg(long, value_name = "DURATION", requires = "share", conflicts_with = "exit_at_end", value_parser = parse_duration_ms)]
     exit_when_idle: Option<u64>,
+    #[command(flatten)]
+    post: PostArguments,
 }
 
 fn parse_lease_ms(text: &str) -> Result<u32, String> {
@@ -100,9 +117,13 @@ pub async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<()
     let flags = &arguments.share;
     let group = arguments.group.as_deref().unwrap_or_default();
     let settings = settings(arguments, group)?;
+    let forwarder = Forwarder::new(&flags.post, flags.max_retry_after, *output)?;
     let stop = stop_on_signal()?;
     let mut client = arguments.connection.connect().await?;
     client.topic(arguments.topic()).await?;
+    if let Some(forwarder) = &forwarder {
+        forwarder.listen().await?;
+    }
 
     // Writes are asynchronous, so that leases are extended while the reader is slow.
     let format = arguments.record_format(output);
@@ -140,9 +161,14 @@ pub async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<()
                 }
             }
         }
+        if let Some(forwarder) = &forwarder {
+            drop(permit);
+            return Ok(forwarder.forward(message, spool).await);
+        }
         if let Some(command) = &flags.exec {
             drop(permit);
-            let result = exec::run(command, group, message, spool, output).await;
+            let delay_ms_max = flags.max_retry_after;
+            let result = exec::run(command, group, message, spool, delay_ms_max, output).await;
             return result.map_err(|error| Failure::io("failed to run the --exec command", &error));
         }
         let decoded = decoder
@@ -168,7 +194,8 @@ pub async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<()
         })
     };
     let shutdown = async {
-        while !is_stdout_closed() {
+        // A forwarder prints nothing, so it needs no reader.
+        while forwarder.is_some() || !is_stdout_closed() {
             tokio::select! {
                 () = stop.until_requested() => break,
                 () = sleep(Duration::from_millis(POLL_TIMEOUT_MS)) => {}
@@ -176,20 +203,35 @@ pub async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<()
         }
     };
 
-    let concurrency = flags.concurrency.unwrap_or(if flags.exec.is_some() {
-        1
-    } else {
-        PRINT_CONCURRENCY
-    });
+    let concurrency = flags
+        .concurrency
+        .unwrap_or(match (&flags.exec, &forwarder) {
+            (Some(_), _) => 1,
+            (None, Some(_)) => POST_CONCURRENCY,
+            (None, None) => PRINT_CONCURRENCY,
+        });
     let idle_timeout_ms = flags.exit_when_idle.or(arguments.exit_at_end.then_some(0));
-    let counts = Worker::new(ShareConsumer::new(client, settings), concurrency.into())
+    let mut worker = Worker::new(ShareConsumer::new(client, settings), concurrency.into());
+    if let Some(rate) = flags.rate {
+        worker = worker.rate_max(rate);
+    }
+    if let Some(forwarder) = &forwarder {
+        worker = worker.shutdown_timeout_ms(forwarder.drain_timeout_ms());
+        worker = worker.prefetch_unordered();
+    }
+    let counts = worker
         .messages_max(arguments.max_records.unwrap_or(u64::MAX))
         .idle_timeout_ms(idle_timeout_ms.unwrap_or(u64::MAX))
-        .on_event(|event| match event {
-            WorkerEvent::LeaseLost(lost) => output.note(&lost.to_string()),
-            WorkerEvent::Stalled(reason) => output.note(&format!("{reason}; retrying")),
-            WorkerEvent::Resumed => output.note("resumed"),
-            _ => {}
+        .on_event(|event| {
+            if let Some(forwarder) = &forwarder {
+                forwarder.on_event(&event);
+            }
+            match event {
+                WorkerEvent::LeaseLost(lost) => output.note(&lost.to_string()),
+                WorkerEvent::Stalled(reason) => output.note(&format!("{reason}; retrying")),
+                WorkerEvent::Resumed => output.note("resumed"),
+                _ => {}
+            }
         })
         .run(&handle, shutdown)
         .await
@@ -199,7 +241,7 @@ pub async fn consume(arguments: &ConsumeArguments, output: &Output) -> Result<()
             )),
             _ => error.into(),
         })?;
-    if flags.exec.is_some() {
+    if flags.exec.is_some() || forwarder.is_some() {
         output.note(&format!(
             "{} acknowledged, {}, {}",
             counts.acked,

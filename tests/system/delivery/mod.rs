@@ -1,9 +1,12 @@
 //! Share groups, retries and dead letters, as specified in `docs/delivery.md`.
 
+mod application;
 mod cli;
+mod forwarder;
 mod native_client;
 mod kafka;
 mod http;
+mod http_worker;
 mod growth;
 mod removal;
 mod dead_letters;
