@@ -208,7 +208,7 @@ fn bounded_read_ignores_the_size_of_skipped_batches() {
     });
     let header = corelog_batch::BatchHeader::parse(&harness.appended[&0])
         .ok()
-        .map(Box::new);
+        .map(alloc::boxed::Box::new);
     assert_eq!(
         large,
         Err(LogError::Oversized {
