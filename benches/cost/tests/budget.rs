@@ -130,24 +130,24 @@ fn target_load_meets_the_requirements() {
 
 /// The most bytes read, bytes written and round trips of each of the [`SITUATIONS`]. Lower a row if a change improves it.
 const DELIVERY_BUDGETS: [[f64; 3]; SITUATIONS.len()] = [
-    [0.01, 1.39, 0.015], // healthy stream
-    [1.97, 1.10, 0.005], // one busy key
-    [1.97, 1.08, 0.005], // 10 keys
-    [2.30, 2.13, 0.047], // 10 keys, retries
-    [1.94, 1.11, 0.005], // 10 skewed keys
-    [2.29, 2.09, 0.042], // 10 skewed keys, retries
-    [1.11, 0.20, 0.005], // 1,000 keys
-    [1.33, 0.49, 0.021], // 1,000 keys, retries
-    [1.74, 1.03, 0.006], // 1,000 skewed keys
-    [1.90, 1.52, 0.032], // 1,000 skewed keys, retries
-    [1.11, 0.19, 0.005], // a million keys
-    [1.14, 0.25, 0.013], // a million keys, retries
-    [1.26, 0.49, 0.005], // a million skewed keys
-    [1.48, 0.77, 0.022], // a million skewed keys, retries
-    [1.24, 0.49, 0.006], // 1,000 keys, 1% poison
-    [1.50, 0.66, 0.006], // 1,000 keys, a killed worker
-    [2.34, 2.41, 0.005], // 10 keys, compressed
-    [1.45, 0.19, 0.015], // 3,000 slow keys
+    [0.01, 1.23, 0.015], // healthy stream
+    [1.89, 0.86, 0.005], // one busy key
+    [1.89, 0.89, 0.005], // 10 keys
+    [2.30, 1.80, 0.046], // 10 keys, retries
+    [1.88, 0.89, 0.005], // 10 skewed keys
+    [2.29, 1.78, 0.042], // 10 skewed keys, retries
+    [1.10, 0.06, 0.005], // 1,000 keys
+    [1.33, 0.35, 0.021], // 1,000 keys, retries
+    [1.69, 0.94, 0.006], // 1,000 skewed keys
+    [1.77, 1.27, 0.032], // 1,000 skewed keys, retries
+    [1.10, 0.06, 0.005], // a million keys
+    [1.14, 0.11, 0.013], // a million keys, retries
+    [1.21, 0.32, 0.005], // a million skewed keys
+    [1.39, 0.57, 0.022], // a million skewed keys, retries
+    [1.20, 0.32, 0.006], // 1,000 keys, 1% poison
+    [1.43, 0.54, 0.006], // 1,000 keys, a killed worker
+    [2.23, 1.86, 0.005], // 10 keys, compressed
+    [1.31, 0.05, 0.014], // 3,000 slow keys
 ];
 
 /// Three times the buffers for pending messages.

@@ -4,8 +4,8 @@
 //!
 //! - A key is *stopped* by a failed or delayed message, or held for another partition. Its messages must outlive the retention.
 //! - The source has deleted a pending message, which now exists only in the buffers.
-//! - The pending messages fill the buffers or the window, and there is a [`Demand`] for other keys, which a [`Scout`] has found.
-//!   The sweep then moves the long queues, so that the frontier advances. Short queues usually drain by themselves, and their chunks would be
+//! - The pending messages fill the buffers or the window, and there is a [`Demand`] for other keys. The sweep then moves the
+//!   long queues, so that the frontier advances. Short queues usually drain by themselves, and their chunks would be
 //!   expensive to read, so they are moved only if they keep workers idle.
 //!
 //! Only one sweep in each interval moves all messages of stopped keys. The others leave recent short queues, which become larger
@@ -19,7 +19,6 @@ use alloc::vec::Vec;
 
 use corelog_batch::headers;
 
-use super::scout::Scout;
 use crate::limits::COPY_BYTES_MAX;
 use crate::mutations::{Rule, holds};
 use crate::share::source::{Lookup, SourceCache, capacity_bytes};
@@ -67,9 +66,6 @@ pub struct Spill {
     /// From this time, the next sweep moves all messages of stopped keys.
     next_complete: Monotonic,
     obstacle: Option<Obstacle>,
-    scout: Scout,
-    /// Whether the demand waits for the scout to find another key.
-    is_scouting: bool,
 }
 
 /// The state of a frontier that has lacked room within the last [`INTERVAL_MS`].
@@ -100,10 +96,8 @@ struct Sweep {
 impl Spill {
     /// The source offset whose content the sweep needs next.
     pub fn position(&self, state: &State, cx: &ShareContext) -> Option<u64> {
-        match &self.sweep {
-            Some(sweep) if state.admits_chunks(cx) => state.window.next_queued(sweep.cursor),
-            _ => self.is_scouting.then_some(self.scout.cursor),
-        }
+        let sweep = self.sweep.as_ref().filter(|_| state.admits_chunks(cx))?;
+        state.window.next_queued(sweep.cursor)
     }
 
     /// Whether the source may be read at `offset`. Otherwise the content of pending messages would be evicted, and read again.
@@ -128,7 +122,6 @@ impl Spill {
 
     /// Starts or continues a sweep.
     pub fn advance(&mut self, state: &mut State, source: &SourceCache, cx: &mut ShareContext) {
-        self.is_scouting = false;
         let Some(oldest) = state.window.next_queued(0) else {
             self.sweep = None;
             self.obstacle = None;
@@ -137,9 +130,6 @@ impl Spill {
         };
         let is_full = state.window_capacity(cx) == 0
             || fills_buffers(state.progress.frontier, state, source, cx);
-        if is_full && self.demand != Demand::None && !self.scout.finds_key(state, source, cx) {
-            (self.demand, self.is_scouting) = (Demand::None, true);
-        }
         let now = cx.now.monotonic;
         if is_full {
             let obstacle = self.obstacle.get_or_insert(Obstacle {
@@ -165,6 +155,7 @@ impl Spill {
         }
         let pending = state.window.counts.queued;
         state.begin_work(cx);
+
         while let Some(sweep) = &mut self.sweep
             && state.has_budget()
             && state.admits_chunks(cx)

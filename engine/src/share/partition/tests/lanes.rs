@@ -323,21 +323,3 @@ fn replay_keeps_a_message_blocked_whose_run_precedes_the_snapshot() {
     state.replay(100, Entry::Removed([1].into_iter().collect()));
     assert_eq!(state.parked.waiting_ready(), 0);
 }
-
-#[test]
-fn backlog_of_keys_that_are_all_being_delivered_is_not_copied() {
-    let mut world = World::new(Contract::PauseKey);
-    world.settings.window_messages_max = 256;
-    (0..20).for_each(|_| world.publish(&"ab".repeat(50)));
-    for first in (0..200).step_by(2) {
-        let held = world.expect([first, first + 1]);
-        world.expect([]);
-        world.sleep(100);
-        world.settle(&held, Outcome::Ack);
-    }
-    assert_eq!(world.status().lane_bytes, 0);
-    world.publish("c");
-    world.expect([200, 201]);
-    world.sleep(1_000);
-    world.expect([2_000]);
-}
