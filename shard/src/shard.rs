@@ -68,6 +68,7 @@ mod store_requests;
 mod tenant_inboxes;
 mod vitals;
 mod watchers;
+mod worker_heartbeats;
 
 pub use ack_timer::AckTimer;
 pub use fetches::read_parked;
@@ -75,6 +76,7 @@ use intake::Recipient;
 pub use pending::PendingResponse;
 pub(crate) use tenant_inboxes::TenantInboxes;
 pub use watchers::FetchWatcher;
+pub use worker_heartbeats::WorkerHeartbeats;
 
 /// Bit position of the sending core's index in a request ID.
 const CORE_SHIFT: u32 = 48;
@@ -152,6 +154,8 @@ pub struct Shard {
     pub last_needed_at: Cell<Monotonic>,
     /// The speed of the share consumers that are between two sessions.
     pub share_paces: SavedPaces,
+    /// The HTTP workers that the coordinators have recently heard of.
+    pub worker_heartbeats: WorkerHeartbeats,
     /// For each open share session, the source partitions of its unacknowledged records and the end of their leases.
     pub share_holds: RefCell<HashMap<u64, Vec<(PartitionId, Monotonic)>>>,
     /// The counters of the Kafka and HTTP APIs.
@@ -215,6 +219,7 @@ impl Shard {
             last_needed_at: Cell::default(),
             share_holds: RefCell::default(),
             share_paces: SavedPaces::default(),
+            worker_heartbeats: WorkerHeartbeats::default(),
             counters: Rc::clone(&context.counters),
             context,
         });

@@ -2,6 +2,7 @@
 
 mod delivery;
 mod describe;
+mod retry;
 mod subscriptions;
 
 use clap::{Args, Subcommand};
@@ -41,6 +42,8 @@ pub enum GroupCommand {
     Resume(GroupArguments),
     /// List the keys or partitions of share groups that wait for a failed message.
     Paused(SubscriptionFilter),
+    /// Make the waiting retries of a share group due now, or only those of a topic or a key. Dead letters need `dlq redrive`.
+    Retry(retry::RetryArguments),
     /// Give up the failed message of a paused key or partition, so that its successors are delivered, or cancel a delayed message.
     Skip(delivery::SkipArguments),
     /// Give up the dead letters of all paused keys that match a filter.
@@ -110,6 +113,7 @@ pub fn run(command: &GroupCommand, output: &Output) -> Result<(), Failure> {
         GroupCommand::Resume(arguments) => delivery::set_paused(arguments, false, output),
         GroupCommand::SkipMatching(arguments) => delivery::skip_matching(arguments, output),
         GroupCommand::Paused(arguments) => delivery::paused(arguments, output),
+        GroupCommand::Retry(arguments) => retry::run(arguments, output),
         GroupCommand::Skip(arguments) => delivery::skip(arguments, output),
         GroupCommand::Settings(arguments) => delivery::settings(arguments, output),
     }

@@ -151,6 +151,27 @@ await run(async ({ page, api, send, open, follow, see, click, fill, card, dialog
   await click("Redrive", dialog);
   assert.deepEqual((await leaseFixes()).map((message) => message.payload), ["fixed"]);
 
+  // A worker hands three keys back for an hour. One is retried from its row, and then the whole group.
+  await api("POST", "topics", { name: "hooks", partitions: 1, settings: { "corelog.order": "key" } });
+  const hooks = ["erin", "frank", "grace"].map((message_key) => ({ message_key, payload: "hook" }));
+  await api("POST", "topics/hooks/messages:publish", { messages: hooks });
+  const leaseHooks = async () => {
+    const request = { topic: "hooks", worker_id: "sender-1", lease_ms: 600_000, max_wait_ms: 20_000 };
+    return (await api("POST", "groups/sender/messages:fetch", request)).messages;
+  };
+  const deferred = (await leaseHooks()).map((message) => message.receipt);
+  await open("group", { group: "sender", tab: "members" });
+  await see("hooks/0 offset 0", page.getByRole("row").filter({ hasText: "http:sender-1" }));
+  await api("POST", "groups/sender/messages:return", { receipts: deferred, delay_ms: 3_600_000 });
+  await open("group", { group: "sender", tab: "dead-letters" });
+  await see("delayed until", pausedRow("frank"));
+  await click("Retry now", pausedRow("frank"));
+  assert.deepEqual((await leaseHooks()).map((message) => message.message_key), ["frank"]);
+  await click("Retry all now…");
+  await click("Retry all now", dialog);
+  await see("2 messages made due");
+  assert.deepEqual((await leaseHooks()).map((message) => message.message_key), ["erin", "grace"]);
+
   // At one message per second, this redrive outlasts the test.
   const jobs = Array.from({ length: 500 }, () => ({ payload: "job" }));
   await api("POST", "topics", { name: "jobs", partitions: 1, settings: { "corelog.order": "none" } });

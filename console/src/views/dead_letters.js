@@ -5,6 +5,7 @@ import { get, path, post } from "../api.js";
 import {
   Badge,
   Card,
+  ConfirmButton,
   Confirmation,
   Empty,
   ErrorNotice,
@@ -25,7 +26,7 @@ import { usePermissions } from "../permissions.js";
 import { withStoredKey } from "../schemas.js";
 import { isDenied, useAction, useForm, usePoll } from "../state.js";
 import { parseInteger, parseTime } from "../units.js";
-import { topicsOf } from "./groups.js";
+import { shareTotal, topicsOf } from "./groups.js";
 import { Key, MessageDialog, OffsetButton, keyOf } from "./message.js";
 
 const PAGE_SIZE = 20;
@@ -132,13 +133,44 @@ function DiscardDialog({ group, topic, filter, onDiscard, onClose }) {
   `;
 }
 
-async function skip(group, topic, paused) {
+/** The fields of a request that select a listed key. */
+async function selectKey(topic, paused) {
   const { partition, offset } = paused;
   const listed = paused.message_key ?? paused.message_key_base64 ?? "";
   const original = () => get(path`v1/topics/${topic}/partitions/${partition}/messages/${offset}`).catch(() => paused);
   const { message_key, message_key_base64 } = listed.length < LISTED_KEY_LENGTH_MIN ? paused : await original();
-  const body = { topic, partition, offset, message_key: message_key ?? undefined, message_key_base64 };
-  await post(path`v1/groups/${group.group}/keys:skip`, body);
+  return { topic, partition, message_key: message_key ?? undefined, message_key_base64 };
+}
+
+const skip = async (group, topic, paused) =>
+  post(path`v1/groups/${group.group}/keys:skip`, { ...(await selectKey(topic, paused)), offset: paused.offset });
+
+const retry = (group, body) => post(path`v1/groups/${group.group}/messages:retry`, body);
+
+/** Makes all retries of a share group due. It is offered while there are any, and then says how many it found. */
+export function RetryButton({ group, onRetry }) {
+  const [retried, setRetried] = useState(null);
+  async function perform() {
+    setRetried((await retry(group, {})).retried);
+    onRetry();
+  }
+  return html`
+    ${retried !== null && html`<span role="status"><${Badge}>${format.plural(retried, "message")} made due<//></span>`}
+    ${
+      shareTotal(group, "retrying") !== 0 &&
+      html`<${ConfirmButton} title="Retry all messages now?" verb="Retry all now" isDangerous=${false} perform=${perform}>
+        <p>The messages that wait for a retry become due at once. Each that fails again uses an attempt. Dead letters need a redrive.</p>
+      <//>`
+    }
+  `;
+}
+
+function RetryKeyButton({ group, topic, paused, onRetry }) {
+  const action = useAction(async () => retry(group, await selectKey(topic, paused)).then(onRetry));
+  return html`
+    <button disabled=${action.isRunning} onClick=${action.run}>Retry now</button>
+    <${ErrorNotice} error=${action.error} isChange />
+  `;
 }
 
 /** Sends `keys:skip-matching` for every page, and returns the number of keys in the responses. */
@@ -176,6 +208,7 @@ function PausedKeys({ group, topic, mayChange, onRedrive }) {
   const actions = (it) => html`
     <div class="actions end nowrap">
       ${onRedrive && hasDeadLetter(it) && html`<button onClick=${() => onRedrive(onlyMessage(it))}>Redrive…</button>`}
+      ${it.retry_at_ms !== null && html`<${RetryKeyButton} group=${group} topic=${topic} paused=${it} onRetry=${poll.reload} />`}
       <button class="caution" onClick=${() => setSkipped(it)}>Skip…</button>
     </div>
   `;

@@ -22,7 +22,7 @@ import * as format from "../format.js";
 import { usePermissions } from "../permissions.js";
 import { link, otherTenant, usePoll } from "../state.js";
 import { withCode } from "./attention.js";
-import { DeadLetters } from "./dead_letters.js";
+import { DeadLetters, RetryButton } from "./dead_letters.js";
 import { EMPTY_NOTE, FALLING_BEHIND, catchUp, describeGroup, isPaused, lostMessages, shareTotal } from "./groups.js";
 import { Reset } from "./reset.js";
 
@@ -88,20 +88,32 @@ function Lag({ group, tenant, time }) {
   `;
 }
 
+const HOLDING_COLUMNS = [
+  numberColumn("Leased", ({ holding }) => holding?.messages ?? 0),
+  textColumn("Oldest lease", ({ holding }) => holding && `${holding.topic}/${holding.partition} offset ${holding.offset}`),
+  numberColumn("Held for", ({ holding }) => holding?.age_ms, format.duration),
+];
+
 function Members({ group }) {
+  const isShare = group.type === "share";
   const assignment = (member) =>
     member.assignment?.map(({ topic, partitions }) => `${topic}: ${partitions.join(", ")}`);
   const columns = [
     textColumn("Member", (member) => member.member_id, "code"),
-    textColumn("Instance", (member) => member.instance_id),
     textColumn("Client", (member) => member.client_id),
     textColumn("Host", (member) => member.client_host),
-    ["Assignment", (member) => html`<${Name} value=${assignment(member)?.join("; ") || "–"} length=${300} />`],
+    ...(isShare
+      ? HOLDING_COLUMNS
+      : [
+          textColumn("Instance", (member) => member.instance_id),
+          ["Assignment", (member) => html`<${Name} value=${assignment(member)?.join("; ") || "–"} length=${300} />`],
+        ]),
   ];
+  const unlisted = isShare ? "HTTP workers without a worker_id" : "HTTP clients that fetch without joining";
   return html`
     <${Card} title="Members" note="${group.state}, generation ${group.generation}">
       <${Table} columns=${columns} rows=${group.members}
-        empty="The group has no members. HTTP clients that fetch without joining are not listed." />
+        empty="The group has no members. ${unlisted} are not listed." />
     <//>
   `;
 }
@@ -150,8 +162,12 @@ export function Group({ parameters, identity }) {
     poll.data?.type === "share" &&
     may?.("group", "alter_configs") &&
     html`<${PauseButton} group=${poll.data} onChange=${poll.reload} />`;
+  const retrying =
+    poll.data?.type === "share" &&
+    may?.("group", "read") &&
+    html`<${RetryButton} group=${poll.data} onRetry=${poll.reload} />`;
   const paused = poll.data && isPaused(poll.data) && html`<${Badge} tone="warning">paused<//>`;
-  const actions = html`<${Badge}>${poll.data?.type} group<//>${paused}${pausing}${may?.("group", "delete") && deletion}`;
+  const actions = html`<${Badge}>${poll.data?.type} group<//>${paused}${retrying}${pausing}${may?.("group", "delete") && deletion}`;
   const href = (tab) => link("group", { group: name, tenant, tab });
   const content = (Content) => html`
     <${Loaded} poll=${poll}>

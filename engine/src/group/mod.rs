@@ -68,7 +68,7 @@ pub use load::GroupLoad;
 pub use progress::{GroupProgress, Probe, ProbeRequest, ProbeResponse, WithheldPartition};
 pub use protocol::{MemberDetails, MemberHeartbeat, MemberStatus, TopicAssignment};
 pub use replay::ReplayError;
-pub use settings::HTTP_USER_DATA_PREFIX;
+pub use settings::{HTTP_USER_DATA_PREFIX, HTTP_WORKER_PREFIX};
 
 use self::expiry::ExpiryClock;
 use self::id::GroupId;

@@ -542,6 +542,21 @@ pub struct GroupDescription {
     pub standalone_idle_ms: Option<u64>,
 }
 
+impl GroupDescription {
+    /// The members that prevent a reset or a deletion. An HTTP worker is not among them, because it stays listed after it has stopped.
+    pub fn blocking_members(&self) -> impl Iterator<Item = &MemberDescription> {
+        self.members.iter().filter(|member| {
+            self.group_type != GroupType::Share
+                || !member.member_id.starts_with(super::HTTP_WORKER_PREFIX)
+        })
+    }
+
+    /// Whether there are [`Self::blocking_members`].
+    pub fn has_blocking_members(&self) -> bool {
+        self.blocking_members().next().is_some()
+    }
+}
+
 /// A member, as described to administrators.
 #[derive(Clone, Debug, Encode, Decode)]
 pub struct MemberDescription {

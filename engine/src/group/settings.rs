@@ -41,3 +41,7 @@ pub const RECORD_BYTES_PER_MS: usize = 4_096;
 
 /// Marks the user data that an HTTP member adds to its assignment as the leader of a classic group.
 pub const HTTP_USER_DATA_PREFIX: &[u8] = b"http";
+
+/// The id of a share member that stands for an HTTP worker is this text, followed by the `worker_id`. Brokers send its heartbeats,
+/// and it never leaves, so its membership does not prove that it still runs.
+pub const HTTP_WORKER_PREFIX: &str = "http:";

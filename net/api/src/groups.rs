@@ -108,6 +108,21 @@ pub struct Member<'a> {
     /// Null if the member does not use the consumer protocol.
     #[cfg_attr(feature = "openapi", schema(required))]
     pub assignment: Option<Vec<TopicAssignment>>,
+    /// Null unless the member of a share group holds messages.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub holding: Option<Holding<'a>>,
+}
+
+/// The messages that are leased to a member, and the position of the one that it has held the longest.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct Holding<'a> {
+    pub messages: u64,
+    pub topic: Cow<'a, str>,
+    pub partition: u32,
+    pub offset: u64,
+    /// The time since that message was leased.
+    pub age_ms: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -10,9 +10,10 @@ use serde::{Deserialize, Serialize};
 use crate::open::Open;
 use crate::parameter::Query;
 use crate::payloads::PayloadLink;
-use crate::problem::ItemProblem;
+pub use crate::problem::PartitionError;
 #[cfg(feature = "openapi")]
 use crate::schema;
+use crate::share::{SettleResult, Settlement};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -34,7 +35,7 @@ pub struct FetchRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<schema::TopicName>>))]
     pub topics: Option<Vec<String>>,
-    /// 500 by default.
+    /// 500 by default. It may be 0 if there are `settlements`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_messages: Option<u32>,
     /// Limits the keys, payloads and headers; 1 MiB by default. The first message may exceed it.
@@ -52,7 +53,8 @@ pub struct FetchRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::LeaseDuration>))]
     pub lease_ms: Option<u64>,
-    /// Identifies a process that holds the messages of several fetches, so that its crash is blamed on the right message.
+    /// With `lease_ms`, an id that is unique to the process. The group lists it as a member, `leases:renew` finds its leases, and
+    /// its crash is blamed on the right message.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(min_length = 1))]
     pub worker_id: Option<String>,
@@ -61,6 +63,9 @@ pub struct FetchRequest {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
     pub max_run_length: Option<u32>,
+    /// With `lease_ms`, the outcomes of earlier deliveries. They take effect before the fetch waits. After an error, send them again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub settlements: Vec<Settlement>,
     /// Offsets to read from in place of the committed ones.
     #[serde(default)]
     pub positions: Vec<Position>,
@@ -173,6 +178,9 @@ pub struct FetchResponse<'a, Messages = Vec<Message>> {
     pub messages: Messages,
     pub next_offsets: Vec<NextOffset<'a>>,
     pub errors: Vec<PartitionError<'a>>,
+    /// The result of each of the request's `settlements`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub settled: Vec<SettleResult>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -188,18 +196,6 @@ pub struct NextOffset<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub last_stable_offset: Option<u64>,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct PartitionError<'a> {
-    pub topic: Cow<'a, str>,
-    pub partition: u32,
-    #[cfg_attr(feature = "openapi", schema(required))]
-    pub log_start_offset: Option<u64>,
-    #[cfg_attr(feature = "openapi", schema(required))]
-    pub high_watermark: Option<u64>,
-    pub error: ItemProblem,
 }
 
 /// A record. Bytes that are not valid UTF-8 are returned in the corresponding `_base64` field.

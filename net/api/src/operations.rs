@@ -294,7 +294,7 @@ operations! {
         document: [forwarded().errors(&[404, 409])],
     }
 
-    /// Fetch messages.
+    /// Fetch messages, and settle those of earlier fetches.
     Fetch: POST "/v1/groups/{group}/messages:fetch" {
         call: fetch(group: String),
         body: Json(messages::FetchRequest),
@@ -321,10 +321,10 @@ operations! {
         document: [forwarded().errors(&[404, 409])],
     }
 
-    /// Hand leased messages back without using an attempt.
+    /// Hand leased messages back, at once or for a delay, without using an attempt.
     ReturnMessages: POST "/v1/groups/{group}/messages:return" {
         call: return_messages(group: String),
-        body: Json(share::AckRequest),
+        body: Json(share::ReturnRequest),
         response: 200 share::SettleResponse,
         priority: Admin, memory: Entries, quota: Exempt,
         document: [forwarded().errors(&[404, 409])],
@@ -337,6 +337,24 @@ operations! {
         response: 200 share::SettleResponse,
         priority: Admin, memory: Entries, quota: Exempt,
         document: [forwarded().errors(&[404, 409])],
+    }
+
+    /// Renew all leases of a worker.
+    RenewLeases: POST "/v1/groups/{group}/leases:renew" {
+        call: renew_leases(group: String),
+        body: Json(share::RenewRequest),
+        response: 200 share::RenewResponse<'static>,
+        priority: Admin, memory: Entries, quota: Exempt,
+        document: [forwarded().errors(&[404, 409])],
+    }
+
+    /// Make the waiting retries of a key, a topic or the group due at once.
+    RetryMessages: POST "/v1/groups/{group}/messages:retry" {
+        call: retry_messages(group: String),
+        body: Json(share::RetryRequest<'_>),
+        response: 200 share::RetryResponse,
+        priority: Admin, memory: Entries, quota: Cpu,
+        document: [optional_body().forwarded().errors(&[404, 409])],
     }
 
     /// List the keys that a failed message blocks.

@@ -88,6 +88,18 @@ pub struct ItemProblem {
     pub retry: Open<Retry>,
 }
 
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct PartitionError<'a> {
+    pub topic: Cow<'a, str>,
+    pub partition: u32,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub log_start_offset: Option<u64>,
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub high_watermark: Option<u64>,
+    pub error: ItemProblem,
+}
+
 /// The readable offset range of a partition, reported with out-of-range errors.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -1,4 +1,4 @@
-//! Share groups: acknowledgments and paused keys.
+//! Share groups: settlements, renewals, retries and paused keys.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,7 @@ use crate::field::Field;
 use crate::listing::listing;
 use crate::open::Open;
 use crate::parameter::Query;
-use crate::problem::{ItemProblem, Problem};
+use crate::problem::{ItemProblem, PartitionError, Problem};
 #[cfg(feature = "openapi")]
 use crate::schema;
 
@@ -35,13 +35,25 @@ pub enum Stall {
     OrderChange,
 }
 
-/// The body of `messages:ack` and `messages:return`.
+/// The body of `messages:ack`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct AckRequest {
     #[cfg_attr(feature = "openapi", schema(value_type = schema::Receipts))]
     pub receipts: Vec<String>,
+}
+
+/// The body of `messages:return`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct ReturnRequest {
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::Receipts))]
+    pub receipts: Vec<String>,
+    /// The time until the next delivery, for which the later messages of an ordered key also wait; 0 by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delay_ms: Option<u64>,
 }
 
 /// The body of `messages:nack`.
@@ -57,7 +69,7 @@ pub struct NackRequest {
     /// Truncated to 1,024 bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
-    /// The time until the retry, in place of the backoff.
+    /// The time until the retry, in place of the backoff. The failure still uses an attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delay_ms: Option<u64>,
 }
@@ -79,6 +91,87 @@ pub struct ExtendRequest {
     pub receipts: Vec<String>,
     #[cfg_attr(feature = "openapi", schema(value_type = schema::LeaseDuration))]
     pub lease_ms: u64,
+}
+
+/// The outcome of a delivery, which a fetch reports before it leases more messages.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct Settlement {
+    pub receipt: String,
+    pub outcome: SettlementOutcome,
+    /// For a nack; `transient` by default. A `permanent` failure is dead-lettered without a retry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error_class: Option<NackClass>,
+    /// For a nack. Truncated to 1,024 bytes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// For a nack or a return, the time until the next delivery.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delay_ms: Option<u64>,
+}
+
+/// Each has the effect of the operation with that name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum SettlementOutcome {
+    Ack,
+    Nack,
+    Return,
+}
+
+/// The body of `leases:renew`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RenewRequest {
+    /// The `worker_id` of the fetches. Only the leases of the same user are renewed.
+    #[cfg_attr(feature = "openapi", schema(min_length = 1))]
+    pub worker_id: String,
+    /// The leases now end after this time.
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::LeaseDuration))]
+    pub lease_ms: u64,
+    /// A lease that began longer ago is left to expire, because the response to its fetch may have been lost; 10 minutes by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_age_ms: Option<u64>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RenewResponse<'a> {
+    /// The number of messages whose leases were renewed.
+    pub renewed: u64,
+    /// The number of messages whose leases keep their deadlines, because of `max_age_ms` or `corelog.lease.max.ms`.
+    pub not_renewed: u64,
+    /// The partitions in which nothing is known to have been renewed.
+    pub errors: Vec<PartitionError<'a>>,
+}
+
+/// The body of `messages:retry`. Without fields, it selects all topics of the group that the caller may read.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct RetryRequest<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::TopicName>))]
+    pub topic: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub partition: Option<u32>,
+    /// Needs a topic with `corelog.order=key`, or `partition` on one with `corelog.order=partition`.
+    #[serde(borrow, default, skip_serializing_if = "Field::is_absent")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
+    pub message_key: Field<'a>,
+    #[serde(borrow, default, skip_serializing_if = "Field::is_absent")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<schema::Base64>))]
+    pub message_key_base64: Field<'a>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RetryResponse {
+    /// The number of messages that waited after a nack, an expired lease or a return with a delay, and are now due.
+    pub retried: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -158,6 +251,7 @@ pub struct PausedKey {
     #[cfg_attr(feature = "openapi", schema(value_type = schema::Base64))]
     pub message_key_base64: Option<String>,
     pub since_ms: u64,
+    /// 0 if the message has not failed, for example because its producer or a worker has delayed it.
     pub attempts: u32,
     #[cfg_attr(feature = "openapi", schema(required, value_type = Option<ErrorClass>))]
     pub error_class: Option<Open<ErrorClass>>,

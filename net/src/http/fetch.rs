@@ -19,13 +19,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use corelog_api::messages as api;
+use corelog_api::share::SettleResult;
 use corelog_engine::ids::{Generation, Offset, PartitionIndex};
 use corelog_engine::limits::{FETCH_WAIT_MS_MAX, TOPIC_NAME_BYTES_MAX};
 use corelog_engine::metadata::Isolation;
 use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::MemberFence;
-use corelog_engine::share::WorkerId;
 use serde::Serialize;
 
 use super::enums::ToEngine;
@@ -36,7 +36,7 @@ use super::limits::{
 use super::messages::{Message, MessageReader};
 use super::problem::{Problem, RetainedRange, all_rejected, item_problem};
 use super::response::HttpResponse;
-use super::share::validate_lease;
+use super::share::{ReceiptOutcome, validate_lease, validate_settlement};
 
 pub use corelog_api::messages::FetchFrom;
 
@@ -93,7 +93,9 @@ pub struct FetchRequest {
     /// The lease duration, if the group is a share group.
     pub lease_ms: Option<u32>,
     /// The process that holds the leased messages together with those of its other fetches.
-    pub worker: Option<WorkerId>,
+    pub worker_id: Option<String>,
+    /// The outcomes of earlier deliveries.
+    pub settlements: Vec<ReceiptOutcome>,
     /// The most consecutive messages of one ordered key that are leased.
     pub run_max: u32,
     /// Selects the messages of a read without a group.
@@ -115,7 +117,8 @@ impl FetchRequest {
             bytes_max: 1,
             wait_ms: 0,
             lease_ms: None,
-            worker: None,
+            worker_id: None,
+            settlements: Vec::new(),
             run_max: 1,
             filter: None,
             has_envelopes: false,
@@ -168,8 +171,12 @@ pub fn validate_fetch(body: api::FetchRequest) -> Result<FetchRequest, Problem> 
             "a fetch with lease_ms has no envelopes; read the message by partition and offset with ?envelope=true",
         ));
     }
-    let worker = body.worker_id.as_deref().and_then(WorkerId::of_member);
-    if body.worker_id.is_some() && (worker.is_none() || body.lease_ms.is_none()) {
+    if !body.settlements.is_empty() && body.lease_ms.is_none() {
+        return Err(Problem::invalid("settlements require lease_ms"));
+    }
+    let settlements = body.settlements.iter().map(validate_settlement);
+    let settlements = settlements.collect::<Result<Vec<_>, _>>()?;
+    if (body.worker_id.as_ref()).is_some_and(|id| id.is_empty() || body.lease_ms.is_none()) {
         return Err(Problem::invalid(
             "worker_id must not be empty, and requires lease_ms",
         ));
@@ -209,7 +216,9 @@ pub fn validate_fetch(body: api::FetchRequest) -> Result<FetchRequest, Problem> 
     let messages_max = body.max_messages.unwrap_or(FETCH_MESSAGES_DEFAULT);
     let bytes_max = body.max_bytes.unwrap_or(FETCH_BYTES_DEFAULT);
     let wait_ms = body.max_wait_ms.unwrap_or(0);
-    check_response_limits(messages_max, bytes_max)?;
+    // A worker that is full or stopping only settles.
+    let only_settles = messages_max == 0 && !settlements.is_empty();
+    check_response_limits(if only_settles { 1 } else { messages_max }, bytes_max)?;
     if wait_ms > FETCH_WAIT_MS_MAX {
         return Err(Problem::invalid(format!(
             "max_wait_ms must be between 0 and {FETCH_WAIT_MS_MAX}, got {wait_ms}"
@@ -227,7 +236,8 @@ pub fn validate_fetch(body: api::FetchRequest) -> Result<FetchRequest, Problem> 
         bytes_max,
         wait_ms,
         lease_ms: body.lease_ms.map(validate_lease).transpose()?,
-        worker,
+        worker_id: body.worker_id,
+        settlements,
         run_max: body.max_run_length.unwrap_or(1),
         filter: None,
         has_envelopes,
@@ -404,6 +414,15 @@ struct FetchErrors<'a> {
 /// per-partition `errors`. If there are no messages and all partitions failed, returns a problem
 /// for the first error, with the valid offset ranges in `retained`.
 pub fn fetch_response(messages: &[Message], partitions: &[FetchedPartition]) -> HttpResponse {
+    leased_response(messages, partitions, Vec::new())
+}
+
+/// Like [`fetch_response`], with the results of the request's settlements.
+pub fn leased_response(
+    messages: &[Message],
+    partitions: &[FetchedPartition],
+    settled: Vec<SettleResult>,
+) -> HttpResponse {
     let errors: Vec<api::PartitionError<'_>> = partitions
         .iter()
         .filter_map(|fetched| {
@@ -448,6 +467,7 @@ pub fn fetch_response(messages: &[Message], partitions: &[FetchedPartition]) -> 
         messages,
         next_offsets,
         errors,
+        settled,
     };
     HttpResponse::json_with_capacity(200, &body, message_bytes + position_bytes)
 }

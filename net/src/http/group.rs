@@ -15,7 +15,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use corelog_api::groups as api;
-use corelog_engine::group::{HTTP_USER_DATA_PREFIX, WithheldPartition};
+use corelog_engine::group::{HTTP_USER_DATA_PREFIX, HTTP_WORKER_PREFIX, WithheldPartition};
 use corelog_engine::ids::Offset;
 use corelog_engine::lag::catch_up_ms;
 use corelog_engine::limits::{MEMBER_BLOB_BYTES_MAX, SESSION_TIMEOUT_MS, TOPIC_NAME_BYTES_MAX};
@@ -23,7 +23,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     GroupDescription, GroupListing, Join, Joined, LeavingMember, MemberFence,
 };
-use corelog_engine::share::ShareStatus;
+use corelog_engine::share::{ShareStatus, WorkerId};
 use corelog_engine::trace::Wait;
 use corelog_wire::consumer_protocol::{
     Assignment, Assignor, Subscriber, decode_assignment, decode_subscription, decode_user_data,
@@ -398,6 +398,30 @@ pub fn withheld_view(topic: &str, withheld: &WithheldPartition) -> WithheldView 
     }
 }
 
+/// What each worker holds in all partitions.
+fn holdings(lags: &[PartitionLag]) -> BTreeMap<WorkerId, api::Holding<'_>> {
+    let mut holdings = BTreeMap::new();
+    for lag in lags {
+        let held = lag.share.iter().flat_map(|share| &share.holdings).flatten();
+        for (worker, held) in held {
+            let here = api::Holding {
+                messages: 0,
+                topic: lag.topic.as_str().into(),
+                partition: lag.partition,
+                offset: held.oldest.get(),
+                age_ms: held.age_ms,
+            };
+            let total = holdings.entry(*worker).or_insert_with(|| here.clone());
+            let messages = total.messages.saturating_add(held.messages);
+            if here.age_ms > total.age_ms {
+                *total = here;
+            }
+            total.messages = messages;
+        }
+    }
+    holdings
+}
+
 /// Returns 200 with the group's state, members and per-partition lag.
 pub fn describe_group_response(
     group: &str,
@@ -407,6 +431,11 @@ pub fn describe_group_response(
     net_records_per_s: Option<f64>,
     now_ms: u64,
 ) -> HttpResponse {
+    let holdings = holdings(lags);
+    let holding_of = |id: &str| {
+        let worker = WorkerId::of_member(id.strip_prefix(HTTP_WORKER_PREFIX).unwrap_or(id))?;
+        holdings.get(&worker).cloned()
+    };
     let members = description.members.iter().map(|member| api::Member {
         member_id: member.member_id.as_str().into(),
         instance_id: member.instance_id.as_deref().map(Into::into),
@@ -415,6 +444,7 @@ pub fn describe_group_response(
         assignment: decode_assignment(&member.assignment)
             .ok()
             .map(topic_assignments),
+        holding: holding_of(&member.member_id),
     });
     let partitions: Vec<api::PartitionLag<'_>> = lags
         .iter()

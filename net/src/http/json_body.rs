@@ -44,7 +44,7 @@ pub(super) fn entries_max(field: &[u8]) -> usize {
         b"messages" => PUBLISH_MESSAGES_MAX,
         b"move_slots" => ROUTED_SLOTS as usize,
         b"offsets" | b"partitions" | b"positions" => PARTITIONS_MAX,
-        b"receipts" => RECEIPTS_MAX,
+        b"receipts" | b"settlements" => RECEIPTS_MAX,
         b"topics" => TOPICS_MAX,
         _ => ENTRIES_MAX,
     }

@@ -151,10 +151,10 @@ pub fn reset_out_of_range(request: &ResetRequest, retained: &[RetainedRange]) ->
 ///
 /// 409 if the group has members.
 pub fn check_consumers(group: &GroupDescription) -> Result<Option<String>, Problem> {
-    if let Some(member) = group.members.first() {
+    if let Some(member) = group.blocking_members().next() {
         let detail = format!(
             "no offsets were reset: the group has running members ({} in all, such as {} on {}); stop them first",
-            group.members.len(),
+            group.blocking_members().count(),
             member.member_id,
             member.client_host.trim_start_matches('/'),
         );
@@ -186,7 +186,7 @@ pub fn check_source(
     let Ok(warning) = check_consumers(group) else {
         let detail = format!(
             "no offsets were reset: group {source} has {} running member(s), so its position still changes; stop them first",
-            group.members.len()
+            group.blocking_members().count()
         );
         return Err(Problem::rejected(Rejection::NonEmptyGroup).with_detail(detail));
     };

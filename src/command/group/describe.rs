@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use clap::Args;
 use corelog_api::groups::{
-    BlockedRecords, Group, GroupType, PartitionLag, SharePartition, WithheldPartition,
+    BlockedRecords, Group, GroupState, GroupType, PartitionLag, SharePartition, WithheldPartition,
 };
 use corelog_api::share::Stall;
 use corelog_api::users::Role;
@@ -89,6 +89,7 @@ fn format_description(group: &Group<'_>) -> String {
     if !group.members.is_empty() {
         text += &format!("\n\n{}", member_table(group));
     }
+    text.extend(unlisted_note(group));
     if !partitions.is_empty() {
         text += &format!("\n\n{}", lag_table(group));
     }
@@ -256,7 +257,43 @@ fn loss_note(group: &str, entry: &PartitionLag<'_>) -> Option<String> {
     ))
 }
 
+/// Accounts for the workers of a share group that are not among its members.
+fn unlisted_note(group: &Group<'_>) -> Option<&'static str> {
+    let shares = group.partitions.iter().flat_map(|entry| &entry.share);
+    let leased: u64 = shares.map(|share| share.leased).sum();
+    let holdings = group.members.iter().flat_map(|member| &member.holding);
+    let listed: u64 = holdings.map(|holding| holding.messages).sum();
+    let is_active = group.group_type == GroupType::Share && group.state == GroupState::Stable;
+    (leased > listed || (is_active && group.members.is_empty())).then_some(
+        "\n\nThe group has workers that are not listed. An HTTP worker is listed if it sends a worker_id.",
+    )
+}
+
+fn worker_table(group: &Group<'_>) -> Table {
+    let rows =
+        group.members.iter().map(|member| {
+            let holding = member.holding.as_ref();
+            [
+                cell(&member.member_id),
+                cell(&member.client_id),
+                cell(&member.client_host),
+                cell(holding.map_or(0, |held| held.messages)),
+                optional_cell(holding.map(|held| {
+                    format!("{}/{} offset {}", held.topic, held.partition, held.offset)
+                })),
+                optional_cell(holding.map(|held| format_duration_ms(held.age_ms))),
+            ]
+        });
+    Table::new(
+        ["MEMBER", "CLIENT", "HOST", "LEASED", "OLDEST", "AGE"],
+        rows,
+    )
+}
+
 fn member_table(group: &Group<'_>) -> Table {
+    if group.group_type == GroupType::Share {
+        return worker_table(group);
+    }
     let rows = group.members.iter().map(|member| {
         [
             cell(&member.member_id),

@@ -14,6 +14,7 @@ mod losses;
 mod many_cores;
 mod native_client;
 mod order_changes;
+mod ordered_publishes;
 mod removal;
 mod resets;
 mod runs;
@@ -22,6 +23,7 @@ mod suspects;
 mod tenants;
 mod trace;
 mod transactions;
+mod workers;
 
 use corelog_fixture::Cluster;
 

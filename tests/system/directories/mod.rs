@@ -9,6 +9,7 @@ mod retention;
 mod share_groups;
 mod standalone;
 mod topics;
+mod unfinalized;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};

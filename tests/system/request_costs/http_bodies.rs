@@ -226,6 +226,9 @@ impl<'a> Schemas<'a> {
         if path.is_empty() && plan.focus.limit.is_none() {
             names.push("topic");
         }
+        if path.is_empty() && focus == Some("settlements") {
+            names.push("lease_ms");
+        }
         let mut object = Map::new();
         for name in names {
             if let Some(property) = schema["properties"].get(name) {

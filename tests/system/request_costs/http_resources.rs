@@ -63,7 +63,11 @@ impl Resources {
 
     /// The value of a field or a parameter, in the list entry at `index`.
     pub fn existing(&self, route: &RouteSpec, field: &str, index: usize) -> Option<String> {
-        let field = if field == "topics" { "topic" } else { field };
+        let field = match field {
+            "topics" => "topic",
+            "receipt" => "receipts",
+            other => other,
+        };
         if let Some(values) = self.prepared.borrow().get(field) {
             return Some(values[index % values.len()].clone());
         }
@@ -71,6 +75,8 @@ impl Resources {
             "ack",
             "return",
             "extend",
+            "renew",
+            "retry",
             "keys",
             "dead-letters",
             "redrives",
@@ -107,6 +113,10 @@ impl Resources {
                 self.set("group", &json!(self.share_group));
                 self.prepare_queue();
             }
+            ("fetch", "settlements") => {
+                self.set("group", &json!(self.share_group));
+                self.prepare_receipts(1_000);
+            }
             ("ack" | "nack" | "return_messages" | "extend", "receipts") => {
                 self.prepare_receipts(if is_long() { RECEIPTS_MAX } else { 1_000 });
             }
@@ -116,6 +126,11 @@ impl Resources {
                 let message = json!({ "payload": "x", "message_key": "\u{1}".repeat(1_000) });
                 self.publish(&topic, &message, 1);
                 self.fail_one_message(&topic);
+            }
+            ("retry_messages", _) => {
+                let topic = self.prepare_topic('n', &json!({ "corelog.order": "key" }));
+                self.publish(&topic, &json!({ "payload": "x" }), 1);
+                self.lease(&topic, 1);
             }
             ("skip_key" | "skip_matching_keys", _) => self.set("topic", &json!(topic_name('p'))),
             ("correct_dead_letter", "payload") => {

@@ -47,7 +47,7 @@ use self::persistence::WriteState;
 use self::subscription::{Scope, Topics};
 use super::GroupEffect;
 use super::pending::Context;
-use super::settings::{ASSIGNMENT_ITEMS_PER_MS, GROUP_PARTITIONS_MAX};
+use super::settings::{ASSIGNMENT_ITEMS_PER_MS, GROUP_PARTITIONS_MAX, HTTP_WORKER_PREFIX};
 use crate::group::request::{GroupState, MemberFence};
 use crate::ids::{Generation, PartitionId, RequestId};
 use crate::metadata::GroupType;
@@ -113,6 +113,19 @@ impl IncrementalGroup {
 
     pub(super) fn is_share(&self) -> bool {
         self.group_type == GroupType::Share
+    }
+
+    fn is_http_worker(&self, id: &str) -> bool {
+        self.is_share() && id.starts_with(HTTP_WORKER_PREFIX)
+    }
+
+    /// Removes the members before a deletion, if all of them are HTTP workers.
+    fn dismiss_http_workers(&mut self, ctx: &mut Context<'_>) {
+        if self.members.keys().all(|id| self.is_http_worker(id)) {
+            for id in self.select(|_| true) {
+                self.remove_member(&id, "the group is being deleted", ctx);
+            }
+        }
     }
 
     fn has_current_target(&self) -> bool {
@@ -233,11 +246,15 @@ impl IncrementalGroup {
                 .map(|(id, member)| member.profile.bytes(id))
                 .sum::<usize>();
         let grows = previous.is_none_or(|previous| previous.bytes(previous_id) < profile.bytes(id));
-        if previous.is_none() && self.members.len() >= ctx.config.members_per_group_max {
-            return Err(GroupLimit::Members(ctx.config.members_per_group_max).exceeded());
+        // An HTTP worker also runs without membership, so it leaves half of each limit to the clients that need one.
+        let divisor = if self.is_http_worker(id) { 2 } else { 1 };
+        let members_max = ctx.config.members_per_group_max / divisor;
+        if previous.is_none() && self.members.len() >= members_max {
+            return Err(GroupLimit::Members(members_max).exceeded());
         }
-        if grows && members_bytes > ctx.settings.group_members_bytes_max {
-            return Err(GroupLimit::MemberBytes(ctx.settings.group_members_bytes_max).exceeded());
+        let bytes_max = ctx.settings.group_members_bytes_max / divisor;
+        if grows && members_bytes > bytes_max {
+            return Err(GroupLimit::MemberBytes(bytes_max).exceeded());
         }
         let topics = scope.resolve(others.map(|(_, member)| &member.profile).chain([&profile]))?;
         if members_bytes + self.topics_bytes(&topics) > scope.bytes_max.max(self.accounted_bytes) {
@@ -408,7 +425,10 @@ impl IncrementalGroup {
                 "a member exceeded its rebalance timeout"
             };
             self.remove_member(&id, reason, ctx);
-            ctx.out.push(GroupEffect::MemberEvicted);
+            // A timeout is the normal way for an HTTP worker to leave.
+            if !self.is_http_worker(&id) {
+                ctx.out.push(GroupEffect::MemberEvicted);
+            }
         }
         self.update_target(now);
         self.complete_joins(ctx);

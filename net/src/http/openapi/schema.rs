@@ -114,6 +114,14 @@ pub fn define_placeholders(schema: &mut Value) {
     }
 }
 
+/// Replaces the schema of a property, but keeps its description.
+fn redefine(property: &mut Value, mut schema: Value) {
+    if let Some(description) = property.get("description") {
+        schema["description"] = description.clone();
+    }
+    *property = schema;
+}
+
 /// Adds the limits that the broker enforces on single fields of requests.
 fn add_request_limits(schemas: &mut Value) {
     for (name, field, lengths) in [
@@ -122,6 +130,7 @@ fn add_request_limits(schemas: &mut Value) {
         ("DeleteAclsRequest", "filters", 0..=ACL_FILTERS_MAX),
         ("DeleteMessagesRequest", "offsets", 1..=PARTITIONS_MAX),
         ("FetchRequest", "positions", 0..=PARTITIONS_MAX),
+        ("FetchRequest", "settlements", 0..=RECEIPTS_MAX),
         ("FetchRequest", "topics", 0..=TOPICS_MAX),
         ("JoinRequest", "topics", 1..=TOPICS_MAX),
         ("MessageFilter", "headers", 0..=FILTER_HEADERS_MAX),
@@ -135,27 +144,30 @@ fn add_request_limits(schemas: &mut Value) {
     ] {
         let property = &mut schemas[name]["properties"][field];
         let list = array(property["items"].take(), *lengths.start(), *lengths.end());
-        *property = if property["type"] == "array" {
-            list
-        } else {
-            nullable(list)
-        };
+        let is_required = property["type"] == "array";
+        redefine(property, if is_required { list } else { nullable(list) });
     }
 
     let mut optional = |name: &str, field: &str, schema: Value| {
-        *schemas[name]["properties"].get_mut(field).expect(field) = schema;
+        redefine(
+            schemas[name]["properties"].get_mut(field).expect(field),
+            schema,
+        );
     };
     let range = |min: u64, max: u64| nullable(integer(min, max));
     let text = |max: usize| json!({ "type": ["string", "null"], "maxLength": max });
     for name in ["FetchRequest", "ReadRequest", "SearchRequest"] {
-        optional(name, "max_messages", range(1, FETCH_MESSAGES_MAX.into()));
+        let min = u64::from(name != "FetchRequest");
+        optional(name, "max_messages", range(min, FETCH_MESSAGES_MAX.into()));
         optional(name, "max_bytes", range(1, FETCH_BYTES_MAX as u64));
     }
     for name in ["FetchRequest", "ReadRequest"] {
         optional(name, "max_wait_ms", range(0, FETCH_WAIT_MS_MAX));
     }
     optional("DeadLetterRequest", "error", text(ERROR_BYTES_MAX));
-    optional("NackRequest", "delay_ms", range(0, DELAY_MS_MAX));
+    for name in ["NackRequest", "ReturnRequest", "Settlement"] {
+        optional(name, "delay_ms", range(0, DELAY_MS_MAX));
+    }
     optional("OffsetEntry", "metadata", text(OFFSET_METADATA_BYTES_MAX));
     optional("RedriveRequest", "rate_per_s", range(1, RATE_MAX));
     optional(
@@ -205,7 +217,10 @@ fn add_cross_field_rules(schemas: &mut Value) {
     };
     either(
         "FetchRequest",
-        [(&[], NON_MEMBER), (MEMBER, &["lease_ms", "worker_id"])],
+        [
+            (&[], NON_MEMBER),
+            (MEMBER, &["lease_ms", "worker_id", "settlements"]),
+        ],
     );
     either("CommitRequest", [(&[], NON_MEMBER), (MEMBER, &[])]);
     either(

@@ -14,7 +14,7 @@ use corelog_api::TenantPage;
 use corelog_api::groups::JoinRequest;
 use corelog_api::tenants::TenantQuery;
 use corelog_engine::group::GroupProgress;
-use corelog_engine::metadata::Topic;
+use corelog_engine::metadata::{GroupType, Topic};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     GroupListing, GroupState, Heartbeat, Joined, Leave, LeavingMember, MemberFence, Sync,
@@ -30,14 +30,11 @@ use corelog_net::http::{HttpResponse, PageBuilder, Problem};
 use corelog_net::operations::groups::JoiningClient;
 use corelog_runtime::tenants::consume_budget;
 use corelog_wire::consumer_protocol::{Assignment, decode_assignment};
-use hyper::header::USER_AGENT;
 
 use self::lag::partition_lags;
 use crate::http::context::{RequestContext, entry_work, offload_if_large};
 use crate::randomness::random_id;
-
-/// Maximum number of `User-Agent` characters stored as a member's client id.
-const CLIENT_ID_LENGTH_MAX: usize = 200;
+use crate::share::service::workers::has_worker;
 
 /// How much larger a subscription or an assignment with the shortest names is once it is decoded.
 const DECODED_FACTOR: usize = 16;
@@ -50,7 +47,7 @@ pub(crate) async fn join_group(
     let body = context.read_json().await?;
     let client = JoiningClient {
         new_member_id: format!("http-{:032x}", u128::from_be_bytes(random_id())),
-        client_id: client_id(context),
+        client_id: context.client_id(),
         client_host: context.client.to_string(),
     };
     let mut request: JoinRequest = body.parse()?;
@@ -99,12 +96,6 @@ pub(crate) async fn join_group(
 /// The entries that a member with this encoded subscription or assignment counts as.
 fn member_entries(encoded: &Bytes) -> usize {
     1 + encoded.len() * DECODED_FACTOR / ENTRY_BYTES
-}
-
-/// Derives the client id from the `User-Agent` header.
-fn client_id(context: &RequestContext) -> String {
-    let agent = String::from_utf8_lossy(context.header(USER_AGENT).unwrap_or_default());
-    agent.chars().take(CLIENT_ID_LENGTH_MAX).collect()
 }
 
 /// Returns the member's assignment. If the member is the group leader, first computes and submits
@@ -202,7 +193,19 @@ pub(crate) async fn list_groups(
     };
     let after = page.after.as_deref().unwrap_or_default();
     context.service.groups().list(after, visit).await?;
-    let listed = builder.finish();
+    let mut listed = builder.finish();
+    // The coordinator does not know of workers without an id.
+    let listings = listed.entries.iter().map(|entry| &entry.listing);
+    let empty = listings
+        .filter(|group| group.group_type == GroupType::Share && group.state == GroupState::Empty);
+    let empty = Vec::from_iter(empty.map(|listing| listing.group.clone()));
+    let shares = context.service.share_groups();
+    let active = shares.with_workers(empty.iter().map(String::as_str)).await;
+    for GroupEntry { listing, .. } in &mut listed.entries {
+        if active.contains(listing.group.as_str()) {
+            listing.state = GroupState::Stable;
+        }
+    }
     let work = entry_work(listed.entries.len());
     let encode = move || list_groups_response(&listed);
     Ok(offload_if_large(&context.service, work, encode).await)
@@ -215,7 +218,7 @@ pub(crate) async fn describe_group(
     query: &TenantQuery,
 ) -> Result<HttpResponse, Problem> {
     context.service = context.service.viewing(query.tenant.as_deref())?;
-    let description = context.service.groups().describe(group).await?;
+    let mut description = context.service.groups().describe(group).await?;
     if description.state == GroupState::Dead {
         return Err(Rejection::GroupIdNotFound.into());
     }
@@ -226,6 +229,12 @@ pub(crate) async fn describe_group(
     context.reserve_entries(entries).await?;
     let progress = context.service.groups().progress(group).await?;
     let (lags, net_rate) = partition_lags(context, group, &description, &progress, entries).await?;
+    // The coordinator does not know of workers without an id.
+    if description.state == GroupState::Empty
+        && lags.iter().flat_map(|lag| &lag.share).any(has_worker)
+    {
+        description.state = GroupState::Stable;
+    }
     let withheld = withheld_partitions(context, progress).await;
     let group = group.to_owned();
     let now_ms = context.shard.now().wall.0;

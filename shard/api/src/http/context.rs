@@ -14,7 +14,7 @@ use corelog_runtime::{Stream, timeout};
 use futures_util::future::LocalBoxFuture;
 use http_body_util::BodyExt;
 use hyper::body::{Body, Incoming};
-use hyper::header::{HeaderMap, HeaderName, HeaderValue};
+use hyper::header::{HeaderMap, HeaderName, HeaderValue, USER_AGENT};
 use serde::de::DeserializeOwned;
 
 use super::body::{BodyLimits, RESERVE_TIMEOUT, ResponseBody, read_body};
@@ -57,6 +57,9 @@ const DRAIN_BYTES_MAX: u64 = 256 << 10;
 
 /// Timeout for draining the body of a rejected request.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Maximum number of `User-Agent` characters stored as a member's client id.
+const CLIENT_ID_LENGTH_MAX: usize = 200;
 
 thread_local! {
     static REQUEST_COUNTER: Cell<u32> = const { Cell::new(0) };
@@ -113,6 +116,12 @@ impl RequestContext {
     /// Returns the value of a request header.
     pub(crate) fn header(&self, name: HeaderName) -> Option<&[u8]> {
         self.headers.get(name).map(HeaderValue::as_bytes)
+    }
+
+    /// The client id of a group member, which is derived from the `User-Agent` header.
+    pub(crate) fn client_id(&self) -> String {
+        let agent = String::from_utf8_lossy(self.header(USER_AGENT).unwrap_or_default());
+        agent.chars().take(CLIENT_ID_LENGTH_MAX).collect()
     }
 
     /// The announced size of the body, until the body is read.

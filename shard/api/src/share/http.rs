@@ -1,29 +1,35 @@
-//! Share groups: fetches with a lease, settlements, paused keys and resets.
+//! Share groups: fetches with a lease, settlements, renewals, retries, paused keys and resets.
 
 use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
 
-use corelog_api::share::{SkipMatchingRequest, SkipRequest};
+use corelog_api::share::{RetryRequest, RetryResponse, SkipMatchingRequest, SkipRequest};
 use corelog_batch::headers;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::OffsetQuery;
 use corelog_engine::rejection::{GroupKind, Rejection};
 use corelog_engine::share::{
     Cancel, Contract, DescribeShare, INSPECTED_MAX, Inspect, InspectedMessage, LeaseRequest,
-    Leased, ListPaused, Outcome, PausedKey, Receipt, Skip, SkipPaused, SourcePosition, Stage,
-    SubscriptionKind,
+    Leased, ListPaused, PausedKey, Receipt, Skip, SkipPaused, SourcePosition, Stage,
+    SubscriptionKind, WorkerId,
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
-use corelog_net::http::fetch::{FetchFrom, FetchRequest, FetchedPartition, fetch_response};
+use corelog_net::http::fetch::{FetchFrom, FetchRequest, FetchedPartition, leased_response};
 use corelog_net::http::paused::{
     PausedQuery, SkipTarget, is_selected, paused_page, paused_response, skip_matching_page,
     skip_response, skip_target,
 };
 use corelog_net::http::share::{
-    SettleRequest, settle_response, validate_ack, validate_extend, validate_nack, validate_return,
+    ReceiptOutcome, renew_response, retried_key, settle_response, settle_results,
+    unsettled_response, validate_ack, validate_extend, validate_nack, validate_renew,
+    validate_return,
 };
 use corelog_net::http::single_message::MessageQuery;
 use corelog_net::http::{HttpResponse, Problem};
 use corelog_net::operations::{PagePosition, PositionPage};
+use corelog_runtime::sleep;
 use corelog_runtime::tenants::consume_budget;
 use futures_lite::future::or;
 use serde::de::DeserializeOwned;
@@ -38,9 +44,7 @@ use crate::http::context::{RequestContext, entry_work, offload_if_large};
 use crate::payloads;
 use crate::randomness::random_id;
 use crate::service::Service;
-
-/// Maximum number of failures in flight per request, because each has a copy of the error text.
-const NACKS_MAX: usize = 1_000;
+use crate::shard::WorkerHeartbeats;
 
 /// A topic from which a fetch leases.
 struct Source<'a> {
@@ -49,7 +53,7 @@ struct Source<'a> {
     contract: Contract,
 }
 
-/// Leases messages, and subscribes the group to the topics if necessary.
+/// Applies the settlements of the request and then leases messages. Subscribes the group to the topics if necessary.
 pub(crate) async fn fetch_leased(
     context: &mut RequestContext,
     group: &str,
@@ -99,17 +103,38 @@ pub(crate) async fn fetch_leased(
         partition: *partition,
     }));
     context.retain_entries(logs.len());
+    let worker_id = request.worker_id.as_deref();
+    if let Some(worker_id) = worker_id {
+        announce(context, group, worker_id);
+    }
+    let shares = service.share_groups();
+    let mut settled = Vec::new();
+    if !request.settlements.is_empty() {
+        // Boxed to keep the future of each fetch small.
+        let results = Box::pin(shares.settle_receipts(group, &request.settlements)).await;
+        // A worker that dropped such a settlement would keep renewing its lease, so it must repeat the request.
+        let mut errors = results.iter().filter_map(|result| result.err());
+        if let Some(rejection) = errors.find(|rejection| rejection.is_retriable()) {
+            return Ok(unsettled_response(rejection, &results));
+        }
+        let work = entry_work(results.len());
+        settled = offload_if_large(service, work, move || settle_results(&results)).await;
+        if request.messages_max == 0 {
+            let encode = move || leased_response(&[], &[], settled);
+            return Ok(offload_if_large(service, work, encode).await);
+        }
+    }
     let parameters = ShareFetchParameters {
         lease: LeaseRequest {
             messages_max: request.messages_max as u32,
             bytes_max: request.bytes_max,
             lease_ms,
-            session: None,
+            session: worker_id.map(|id| shares.worker_session(id)),
             is_combined: false,
             messages_extra: 0,
             run_max: request.run_max,
         },
-        worker: request.worker,
+        worker: worker_id.and_then(WorkerId::of_member),
         is_memberless: true,
         wait_until,
         // A counter could advance in step with other requests and always select the same partition.
@@ -117,7 +142,11 @@ pub(crate) async fn fetch_leased(
         delivery: Delivery::Decoded,
     };
     let disconnected = async {
-        context.stream.until_peer_closes().await;
+        or(
+            context.stream.until_peer_closes(),
+            keep_announcing(context, group, worker_id),
+        )
+        .await;
         None
     };
     let Some(fetched) = or(disconnected, async {
@@ -164,13 +193,31 @@ pub(crate) async fn fetch_leased(
     } = decoder.finish();
     payloads::http::link(context, &mut messages).await;
     context.response_reservation = Some(reservation);
-    let work = json_bytes + entry_work(messages.len() + partitions.len());
+    let work = json_bytes + entry_work(messages.len() + partitions.len() + settled.len());
     let response = offload_if_large(service, work, move || {
-        fetch_response(&messages, &partitions)
+        leased_response(&messages, &partitions, settled)
     })
     .await;
     leases.deliver_below(&ends);
     Ok(response)
+}
+
+/// Keeps the worker among the members of the group.
+fn announce(context: &RequestContext, group: &str, worker_id: &str) {
+    let client = || (context.client_id(), context.client.to_string());
+    let shares = context.service.share_groups();
+    shares.announce_worker(group, worker_id, client);
+}
+
+/// Does so while a fetch waits, which can outlast a session. Never completes.
+async fn keep_announcing(context: &RequestContext, group: &str, worker_id: Option<&str>) {
+    let Some(worker_id) = worker_id else {
+        return pending().await;
+    };
+    loop {
+        sleep(Duration::from_millis(WorkerHeartbeats::INTERVAL_MS)).await;
+        announce(context, group, worker_id);
+    }
 }
 
 /// Decodes the leased messages of one log, and sets `end` to the first offset that does not fit.
@@ -243,25 +290,15 @@ pub(crate) async fn extend(
 async fn settle<B: DeserializeOwned + 'static>(
     context: &mut RequestContext,
     group: &str,
-    validate: fn(B) -> Result<SettleRequest, Problem>,
+    validate: fn(B) -> Result<Vec<ReceiptOutcome>, Problem>,
 ) -> Result<HttpResponse, Problem> {
     context.service.require_group(GroupAccess::Read, group)?;
-    let SettleRequest { receipts, outcome } = context.parse(validate).await?;
+    let receipts = context.parse(validate).await?;
     let service = &context.service;
-    let chunk = if outcome.needs_copy() {
-        NACKS_MAX
-    } else {
-        receipts.len()
-    };
-    let mut results = Vec::with_capacity(receipts.len());
-    for receipts in receipts.chunks(chunk) {
-        results.extend(
-            service
-                .share_groups()
-                .settle_receipts(group, receipts, &outcome)
-                .await,
-        );
-    }
+    let results = service
+        .share_groups()
+        .settle_receipts(group, &receipts)
+        .await;
     if results
         .iter()
         .all(|result| *result == Err(Rejection::InvalidReceipt))
@@ -271,6 +308,57 @@ async fn settle<B: DeserializeOwned + 'static>(
     }
     let work = entry_work(results.len());
     Ok(offload_if_large(service, work, move || settle_response(&results)).await)
+}
+
+/// Extends the leases of a worker in all topics of the group.
+pub(crate) async fn renew_leases(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    context.service.require_group(GroupAccess::Read, group)?;
+    let request = context.parse(validate_renew).await?;
+    let service = &context.service;
+    let shares = service.share_groups();
+    let logs = shares.readable_logs(group).await?;
+    context.reserve_entries(logs.len()).await?;
+    announce(context, group, &request.worker_id);
+    let results = shares
+        .renew_leases(
+            &logs,
+            &request.worker_id,
+            request.lease_ms,
+            request.age_ms_max,
+        )
+        .await?;
+    let mut names = BTreeMap::<TopicId, Option<Arc<str>>>::new();
+    let mut partitions = Vec::with_capacity(logs.len());
+    for (log, result) in logs.iter().zip(results) {
+        let PartitionId { topic, partition } = log.source;
+        let name = names.entry(topic).or_insert_with(|| {
+            service.catalog(|catalog| {
+                Some(catalog.unaudited().topic(topic).ok()?.name.as_str().into())
+            })
+        });
+        // A topic that was deleted meanwhile has no leases.
+        partitions.extend(name.clone().map(|name| (name, partition, result)));
+    }
+    let work = entry_work(partitions.len());
+    Ok(offload_if_large(service, work, move || renew_response(&partitions)).await)
+}
+
+/// Makes waiting retries due at once.
+pub(crate) async fn retry_messages(
+    context: &mut RequestContext,
+    group: &str,
+) -> Result<HttpResponse, Problem> {
+    let body = context.read_json().await?;
+    let body: RetryRequest<'_> = body.parse()?;
+    let key = retried_key(&body)?;
+    let shares = context.service.share_groups();
+    let retried = shares
+        .retry_now(group, body.topic.as_deref(), body.partition, key.as_deref())
+        .await?;
+    Ok(HttpResponse::json(200, &RetryResponse { retried }))
 }
 
 /// Lists one page of blocked keys, ordered by partition and by the offset of the failed message.

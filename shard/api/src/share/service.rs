@@ -7,23 +7,28 @@
 //! 3. Neither a quota nor the disk level applies to an operation.
 
 pub mod fetch;
+mod retry;
 pub mod subscriptions;
+pub mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::Image;
+use corelog_engine::metadata::{FeatureLevel, Image};
 use corelog_engine::operation::Operation;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, GroupKind, Rejection};
 use corelog_engine::request::{Request, Response};
 use corelog_engine::share::{
-    DescribeShare, Holder, Outcome, RECEIPT_BYTES, Receipt, RecheckSources, ResetShare, Settle,
-    Settled, Settlement, ShareAction, ShareResponse, ShareStatus,
+    DescribeShare, Failure, Holder, Outcome, RECEIPT_BYTES, Receipt, RecheckSources, ResetShare,
+    Settle, Settled, Settlement, ShareAction, ShareResponse, ShareStatus, SubscriptionKind,
 };
+use corelog_engine::tenant::GroupAccess;
 use corelog_runtime::sleep;
 use corelog_runtime::tenants::consume_budget;
 
+use self::subscriptions::RetryLog;
 use crate::counters::AdmissionRejection;
 use crate::forwarding::Origin;
 use crate::service::Service;
@@ -31,6 +36,9 @@ use crate::service::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
 
 /// How long a settlement waits for a subscription that another broker may have just created.
 const METADATA_DELAY: Duration = Duration::from_secs(1);
+
+/// Maximum number of failures in flight per request, because each has a copy of the error text.
+const NACKS_MAX: usize = 1_000;
 
 /// Settlements and other operations on retry logs.
 #[derive(Clone, Copy)]
@@ -52,7 +60,10 @@ impl ShareGroups<'_> {
         log: PartitionId,
         operation: O,
     ) -> impl Future<Output = Result<O::Response, Rejection>> + use<O> {
-        let action = operation.into_action();
+        let mut action = operation.into_action();
+        if let ShareAction::Settle(settlements) = &mut action {
+            self.downgrade_deferrals(settlements);
+        }
         let sent = self
             .service
             .authorize_share_action(log.topic, &action)
@@ -111,6 +122,49 @@ impl ShareGroups<'_> {
             }
             O::response(response?).ok_or(Rejection::NotLeader)
         }
+    }
+
+    /// Brokers of 0.1.0 cannot decode a deferral. Until the upgrade is finalized, it is a nack with the same delay.
+    fn downgrade_deferrals(self, settlements: &mut [Settlement]) {
+        for settlement in settlements {
+            if let Outcome::Defer(delay_ms) = settlement.outcome
+                && self.service.shard.image(Image::feature_level) < FeatureLevel::V0_2
+            {
+                settlement.outcome = Outcome::Nack(Failure::deferral(delay_ms));
+            }
+        }
+    }
+
+    /// Refuses an operation that brokers of 0.1.0 cannot decode, until the upgrade is finalized.
+    fn require_upgrade(self) -> Result<(), DetailedRejection> {
+        let shard = &self.service.shard;
+        let level = shard.image(|image| image.require_feature_level(FeatureLevel::V0_2));
+        level.map_err(|error| DetailedRejection::new(Rejection::InvalidRequest, error.to_string()))
+    }
+
+    /// The retry logs from which the principal may lease messages of a share group. Fails if there are none.
+    pub async fn readable_logs(self, group: &str) -> Result<Vec<RetryLog>, DetailedRejection> {
+        self.service.require_group(GroupAccess::Read, group)?;
+        let subscriptions = self.service.subscriptions();
+        let logs = subscriptions.readable_retry_logs(group)?;
+        if !logs.is_empty() {
+            return Ok(logs);
+        }
+        let mut subscribed = subscriptions.of_group(group).into_iter();
+        if subscribed.any(|topic| topic.kind != SubscriptionKind::Consumer) {
+            let detail =
+                format!("the user may read no topic of group {group}; grant it Read on them");
+            return Err(DetailedRejection::new(
+                Rejection::TopicAuthorizationFailed,
+                detail,
+            ));
+        }
+        if self.service.groups().is_consumer_group(group).await {
+            return Err(Rejection::WrongGroupType(Some(GroupKind::Consumer)).for_group(group));
+        }
+        let detail =
+            format!("group {group} has never leased from a topic; start one of its workers first");
+        Err(DetailedRejection::new(Rejection::GroupIdNotFound, detail))
     }
 
     /// Performs operations concurrently and returns their results in order.
@@ -188,15 +242,30 @@ impl ShareGroups<'_> {
         }
     }
 
-    /// Applies one outcome to the deliveries of signed receipts, and returns the results in order.
+    /// Applies outcomes to the deliveries of signed receipts, and returns the results in order.
     pub async fn settle_receipts(
         self,
         group: &str,
-        receipts: &[Option<[u8; RECEIPT_BYTES]>],
-        outcome: &Outcome,
+        receipts: &[(Option<[u8; RECEIPT_BYTES]>, Arc<Outcome>)],
     ) -> Vec<Result<Settled, Rejection>> {
+        let has_nack = receipts.iter().any(|(_, outcome)| outcome.needs_copy());
+        let mut results = Vec::with_capacity(receipts.len());
+        for part in receipts.chunks(if has_nack { NACKS_MAX } else { usize::MAX }) {
+            results.extend(self.settle_concurrently(group, part).await);
+        }
+        results
+    }
+
+    async fn settle_concurrently(
+        self,
+        group: &str,
+        receipts: &[(Option<[u8; RECEIPT_BYTES]>, Arc<Outcome>)],
+    ) -> Vec<Result<Settled, Rejection>> {
+        let outcome = |listed: &ListedReceipt| &receipts[listed.index].1;
         let has_unknown_topic = || {
-            let ids = receipts.iter().flatten().flat_map(|all| all.first_chunk());
+            let ids = receipts
+                .iter()
+                .filter_map(|(all, _)| all.as_ref()?.first_chunk());
             let mut previous = None;
             let mut topics = ids.filter(|id| previous.replace(*id) != Some(*id));
             let shard = &self.service.shard;
@@ -208,7 +277,7 @@ impl ShareGroups<'_> {
         let mut results = vec![Err(Rejection::InvalidReceipt); receipts.len()];
         let mut pending = Vec::with_capacity(receipts.len());
         let mut verify = self.receipt_verifier(group);
-        for (index, bytes) in receipts.iter().enumerate() {
+        for (index, (bytes, _)) in receipts.iter().enumerate() {
             consume_budget().await;
             let receipt = verify(bytes.as_slice().as_flattened());
             pending.extend(receipt.map(|receipt| ListedReceipt { index, receipt }));
@@ -218,9 +287,11 @@ impl ShareGroups<'_> {
         // Consecutive receipts are settled as a range. A range fails as a whole, and is then split.
         for is_split in [false, true] {
             let ranges = Vec::from_iter(pending.chunk_by(|a, b| {
+                let has_same_outcome = outcome(a) == outcome(b);
                 let a = &a.receipt;
                 let b = &b.receipt;
                 !is_split
+                    && has_same_outcome
                     && (a.log, a.lease) == (b.log, b.lease)
                     && b.offset.get() - a.offset.get() == 1
             }));
@@ -230,7 +301,7 @@ impl ShareGroups<'_> {
                     holder: Holder::Receipt(range[0].receipt.lease),
                     first: range[0].receipt.offset,
                     count: range.len() as u32,
-                    outcome: outcome.clone(),
+                    outcome: Outcome::clone(outcome(&range[0])),
                 });
                 self.settle(ranges[0][0].receipt.log, settlements.collect())
             })

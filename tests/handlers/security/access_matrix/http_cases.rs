@@ -99,6 +99,8 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
             json!({ "receipts": [target.receipts[2]], "lease_ms": 900_000 }),
         ),
         "return_messages" => (consumer, json!({ "receipts": [target.receipts[3]] })),
+        "renew_leases" => (consumer, json!({ "worker_id": "w", "lease_ms": 900_000 })),
+        "retry_messages" => (consumer, json!({ "topic": "leased" })),
         "skip_matching_keys" => (consumer, json!({ "topic": "leased", "key_prefix": "x" })),
         "discard_dead_letters" => (consumer, json!({ "topic": "failing", "message_key": "x" })),
         "correct_dead_letter" => (
@@ -186,6 +188,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
             ("{group}", "heartbeat" | "leave_group") => "members",
             ("{group}", "ack" | "nack" | "extend" | "list_paused_keys" | "skip_key") => "leased",
             ("{group}", "return_messages" | "skip_matching_keys") => "leased",
+            ("{group}", "renew_leases" | "retry_messages") => "leased",
             ("{group}", "correct_dead_letter") => "wrong",
             ("paused-keys", _) => "paused-keys?topic=leased",
             ("{group}", label) if label.contains("dead_letter") || label.contains("redrive") => {

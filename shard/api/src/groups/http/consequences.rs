@@ -16,10 +16,7 @@ use crate::groups::service::lag::ShareStatuses;
 use crate::groups::service::work::Work;
 use crate::http::context::RequestContext;
 use crate::service::Service;
-
-/// A client without membership may be running for this long after its last request, in milliseconds. This is the default
-/// session timeout of a member.
-const MEMBERLESS_SESSION_MS: u64 = 45_000;
+use crate::share::service::workers::MEMBERLESS_SESSION_MS;
 
 /// The clauses of a warning, of which those about nothing are left out.
 #[derive(Default)]
@@ -78,7 +75,7 @@ pub(crate) async fn preview_group_deletion(
     }
     let mut clauses = Clauses::default();
     // A group with members cannot be deleted.
-    if description.members.is_empty() {
+    if !description.has_blocking_members() {
         let tenant = service.viewed_tenant_id();
         let logs = service.lag().share_statuses(tenant, group).await;
         let mut positions = service.offsets().positions(group).await?;

@@ -439,10 +439,10 @@ async fn require_empty(
     if described.state != GroupState::Dead || access == GroupAccess::Delete {
         require_type(&described, GroupType::Share)?;
     }
-    if described.members.is_empty() {
-        Ok(())
-    } else {
+    if described.has_blocking_members() {
         Err(Rejection::NonEmptyGroup.into())
+    } else {
+        Ok(())
     }
 }
 

@@ -364,7 +364,7 @@ impl Subscriptions<'_> {
             .image(|image| image.slot_map(source).is_some_and(|map| map.epoch() > 0))
     }
 
-    /// HTTP workers are not members, so only their leases and fetches show that they are running. After a deletion, such a worker
+    /// HTTP workers do not leave the group, so only their leases and fetches show that they are running. After a deletion, such a worker
     /// would subscribe again and repeat all retained messages. An unavailable retry log is ignored, so that a damaged subscription
     /// can be removed.
     pub(crate) async fn require_no_workers(self, retry_topic: TopicId) -> Result<(), Rejection> {
