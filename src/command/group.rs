@@ -15,7 +15,7 @@ pub use self::delivery::SubscriptionArguments;
 pub use self::subscriptions::SubscriptionFilter;
 use super::confirmation::Confirmation;
 use super::consume::parse_start;
-use super::http_client::ConnectionArguments;
+use super::http_client::{ConnectionArguments, items};
 use super::tenant::{TenantConnection, in_tenant};
 use crate::escape::escape;
 use crate::failure::Failure;
@@ -121,17 +121,18 @@ pub fn run(command: &GroupCommand, output: &Output) -> Result<(), Failure> {
 
 fn list(target: &TenantConnection, output: &Output) -> Result<(), Failure> {
     let listing = in_tenant(operations::list_groups(), target.tenant.as_deref());
-    let groups = target.connection.discover()?.list(listing)?;
-    output.list(&groups, |groups| {
-        let rows = groups.iter().map(|group| {
+    let brokers = target.connection.discover()?;
+    output.stream(
+        items(&brokers, listing),
+        ["GROUP", "TYPE", "STATE"],
+        |group| {
             [
                 cell(&group.group),
                 cell(&group.group_type),
                 cell(&group.state),
             ]
-        });
-        Table::new(["GROUP", "TYPE", "STATE"], rows)
-    })
+        },
+    )
 }
 
 fn reset(arguments: &ResetArguments, output: &Output) -> Result<(), Failure> {
