@@ -1,22 +1,32 @@
-//! Follows the language pages with the programs of `examples/`, and runs clients that are generated
-//! from the OpenAPI document.
+//! Follows the language pages and the guides that build on them with the programs of `examples/`, and runs
+//! clients that are generated from the OpenAPI document.
+
+mod dispatcher;
 
 use std::fs::{self, File};
+use std::net::TcpStream;
 use std::num::NonZeroU32;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::UNIX_EPOCH;
 
 use corelog_batch::{BatchBuilder, BatchOptions, partition_for_key};
-use corelog_harness::broker::{Broker, Options, binary};
+use corelog_harness::broker::{Broker, Options, binary, free_ports};
 use corelog_harness::clients::PROGRAMS_VARIABLE;
 use corelog_harness::http::Connection;
-use corelog_harness::scratch::Scratch;
+use corelog_harness::scratch::{Scratch, repository};
 use corelog_harness::wait;
 use corelog_wire::ErrorCode;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::readme;
+
+/// What every ledger prints for Alice's payments.
+const FIRST_BOOKINGS: [&str; 3] = [
+    "payment-1: simulated outage",
+    "payment-1: booked",
+    "payment-2: booked",
+];
 
 /// A launcher that `tests/clients/install` has written.
 fn launcher(name: &str) -> PathBuf {
@@ -27,6 +37,7 @@ fn command(program: &Path, broker: &Broker, scratch: &Scratch) -> Command {
     let mut command = Command::new(program);
     command
         .current_dir(scratch.path())
+        .env("no_proxy", "127.0.0.1")
         .env("CORELOG_BOOTSTRAP", broker.kafka_address())
         .env("CORELOG_URL", format!("http://{}", broker.http_address()));
     command
@@ -43,23 +54,43 @@ fn run(command: &mut Command) {
 }
 
 /// A program that runs until it is dropped.
-struct Service {
+pub struct Service {
     process: Child,
     output: PathBuf,
 }
 
 impl Service {
-    fn start(mut command: Command, output: PathBuf) -> Self {
-        command.stdout(File::create(&output).unwrap());
+    pub fn start(mut command: Command, output: PathBuf) -> Self {
+        let file = File::create(&output).unwrap();
+        command.stdout(file.try_clone().unwrap()).stderr(file);
         let process = command.spawn().unwrap();
         Self { process, output }
     }
 
+    /// Starts a server, and waits until it listens on `port`.
+    pub fn listen(mut command: Command, output: PathBuf, port: u16) -> Self {
+        for variable in ["PORT", "UVICORN_PORT"] {
+            command.env(variable, port.to_string());
+        }
+        let mut service = Self::start(command, output);
+        wait::until("the server", || {
+            service.output();
+            TcpStream::connect(("127.0.0.1", port)).is_ok()
+        });
+        service
+    }
+
+    /// What the program has printed. It must still be running.
+    pub fn output(&mut self) -> String {
+        let output = fs::read_to_string(&self.output).unwrap();
+        assert_eq!(self.process.try_wait().unwrap(), None, "{output}");
+        output
+    }
+
     /// Waits until the program has printed all `lines`, and checks the order of their first appearances.
-    fn expect_in_order(&mut self, lines: &[&str]) {
+    pub fn expect_in_order(&mut self, lines: &[&str]) {
         wait::until(&format!("the lines {lines:?}"), || {
-            let output = fs::read_to_string(&self.output).unwrap();
-            assert_eq!(self.process.try_wait().unwrap(), None, "{output}");
+            let output = self.output();
             let positions: Vec<_> = lines.iter().filter_map(|line| output.find(line)).collect();
             assert!(positions.is_sorted(), "{output}");
             positions.len() == lines.len()
@@ -71,6 +102,11 @@ impl Drop for Service {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
+        if std::thread::panicking() {
+            let output = fs::read_to_string(&self.output).unwrap_or_default();
+            let tail = &output[output.floor_char_boundary(output.len().saturating_sub(4_000))..];
+            eprintln!("{}:\n{tail}", self.output.display());
+        }
     }
 }
 
@@ -93,29 +129,106 @@ fn publish_without_id(broker: &Broker) -> String {
     stored["message_id"].as_str().unwrap().to_owned()
 }
 
-fn follow_page(language: &str) {
-    let broker = Broker::start(Options::default()).unwrap();
-    let scratch = Scratch::new("corelog-language").unwrap();
-    let shell = |script: &str| readme::run(script, &broker.kafka_address());
-    let example = |name: &str| {
-        let program = if language == "rust" {
+fn read_page(name: &str) -> String {
+    fs::read_to_string(repository().join(format!("docs/{name}.md"))).unwrap()
+}
+
+/// A broker with the topic of a language page.
+struct Guide {
+    language: &'static str,
+    broker: Broker,
+    scratch: Scratch,
+}
+
+impl Guide {
+    fn start(language: &'static str) -> Self {
+        let guide = Self {
+            language,
+            broker: Broker::start(Options::default()).unwrap(),
+            scratch: Scratch::new("corelog-language").unwrap(),
+        };
+        guide.shell(readme::examples(&read_page(language), "# ")[0]);
+        guide
+    }
+
+    fn shell(&self, script: &str) -> String {
+        readme::run(script, &self.broker.kafka_address())
+    }
+
+    fn command(&self, program: &Path) -> Command {
+        command(program, &self.broker, &self.scratch)
+    }
+
+    fn example(&self, name: &str) -> Command {
+        self.command(&if self.language == "rust" {
             let examples = binary().unwrap().with_file_name("examples");
             examples.join(format!("payments_{name}"))
         } else {
-            launcher(&format!("{language}-{name}"))
-        };
-        command(&program, &broker, &scratch)
-    };
-    let start = |name: &str| Service::start(example(name), scratch.path().join(name));
+            launcher(&format!("{}-{name}", self.language))
+        })
+    }
 
-    let page = format!("{}/docs/{language}.md", env!("CARGO_MANIFEST_DIR"));
-    shell(readme::examples(&fs::read_to_string(page).unwrap(), "# ")[0]);
-    run(&mut example("publish"));
+    fn log(&self, name: &str) -> PathBuf {
+        self.scratch.path().join(format!("{name}.log"))
+    }
 
-    let mut consumer = start("consume");
+    fn start_example(&self, name: &str) -> Service {
+        Service::start(self.example(name), self.log(name))
+    }
+
+    fn publish(&self, messages: &[Value]) {
+        let mut http = self.broker.http().unwrap();
+        let body = json!({ "messages": messages });
+        let response = http.post("/v1/topics/payments/messages:publish", &body);
+        assert_eq!(response.unwrap()["failed"], 0);
+    }
+
+    /// Starts the page's handler, and the command that feeds it.
+    fn start_handler(&self, bank_port: u16) -> Vec<Service> {
+        let is_rust = self.language == "rust";
+        let mut handler = self.example(if is_rust { "worker" } else { "handler" });
+        handler.env("BANK_URL", format!("http://127.0.0.1:{bank_port}"));
+        if is_rust {
+            return vec![Service::start(handler, self.log("handler"))];
+        }
+        let [port] = free_ports().unwrap();
+        let page = read_page(self.language).replace(":8000", &format!(":{port}"));
+        let block = readme::examples(&page, "## Write a handler")[0];
+        let (_, arguments) = block.split_once("\ncorelog ").unwrap();
+        let mut forwarder = self.command(&binary().unwrap());
+        forwarder.args(arguments.split_whitespace());
+        vec![
+            Service::listen(handler, self.log("handler"), port),
+            Service::start(forwarder, self.log("forwarder")),
+        ]
+    }
+
+    /// Checks the bookings that `ledger` prints for `group`, after the page's payments have been published once.
+    fn check_bookings(&self, ledger: &mut Service, group: &str) {
+        ledger.expect_in_order(&FIRST_BOOKINGS);
+        // A retry would carry this id in a header, so the first delivery must be booked under it too.
+        let derived_id = publish_without_id(&self.broker);
+        ledger.expect_in_order(&[&format!("{derived_id}: booked")]);
+        self.shell("corelog publish payments -K : carol:ten");
+        self.publish(&[json!({ "message_key": "dave", "payload": "9".repeat(20) })]);
+        run(&mut self.example("publish"));
+        ledger.expect_in_order(&["payment-1: duplicate", "payment-2: duplicate"]);
+        ledger.expect_in_order(&["payment-3: booked", "payment-3: duplicate"]);
+        wait::until("the dead letters", || {
+            let list = self.shell(&format!("corelog dlq list {group} --topic payments"));
+            list.matches("permanent").count() == 2
+        });
+    }
+}
+
+fn follow_page(language: &'static str) {
+    let guide = Guide::start(language);
+    run(&mut guide.example("publish"));
+
+    let mut consumer = guide.start_example("consume");
     consumer.expect_in_order(&["alice paid 10", "alice paid 20"]);
     consumer.expect_in_order(&["bob paid 5"]);
-    let mut http = Connection::open(&broker.http_address()).unwrap();
+    let mut http = Connection::open(&guide.broker.http_address()).unwrap();
     wait::until("the commits", || {
         let response = http.request("GET", "/v1/groups/audit", b"").unwrap();
         let group = response.json().unwrap();
@@ -125,34 +238,19 @@ fn follow_page(language: &str) {
     });
     drop(consumer);
 
-    let mut worker = start("worker");
-    worker.expect_in_order(&[
-        "payment-1: simulated outage",
-        "payment-1: booked",
-        "payment-2: booked",
-    ]);
-    // A retry would carry this id in a header, so the first delivery must be booked under it too.
-    let derived_id = publish_without_id(&broker);
-    worker.expect_in_order(&[&format!("{derived_id}: booked")]);
-    shell("corelog publish payments -K : carol:ten");
-    let overflow =
-        json!({ "message_id": "overflow", "message_key": "dave", "payload": "9".repeat(20) });
-    let body = json!({ "messages": [overflow] });
-    broker
-        .http()
-        .unwrap()
-        .post("/v1/topics/payments/messages:publish", &body)
-        .unwrap();
-    run(&mut example("publish"));
-    worker.expect_in_order(&["payment-1: duplicate", "payment-2: duplicate"]);
-    worker.expect_in_order(&["payment-3: booked", "payment-3: duplicate"]);
-    wait::until("the dead letters", || {
-        let list = shell("corelog dlq list ledger --topic payments");
-        list.lines()
-            .filter(|line| line.contains("permanent"))
-            .count()
-            == 2
-    });
+    let [port] = free_ports().unwrap();
+    let mut bank = Command::new("python3");
+    bank.arg(repository().join("examples/bank.py"));
+    let mut bank = Service::listen(bank, guide.log("bank"), port);
+    let _services = guide.start_handler(port);
+    guide.check_bookings(&mut bank, "bank");
+}
+
+/// Checks the worker that a page offers as the alternative to its handler.
+fn run_worker(language: &'static str) {
+    let guide = Guide::start(language);
+    run(&mut guide.example("publish"));
+    guide.check_bookings(&mut guide.start_example("worker"), "ledger");
 }
 
 fn run_generated_client(language: &str) {
@@ -173,24 +271,116 @@ fn rust_page_works() {
 #[ignore = "requires the Python clients"]
 fn python_page_works() {
     follow_page("python");
+    run_worker("python");
 }
 
 #[test]
 #[ignore = "requires the full client matrix, the Go clients"]
 fn go_page_works() {
     follow_page("go");
+    run_worker("go");
 }
 
 #[test]
 #[ignore = "requires the full client matrix, Maven"]
 fn java_page_works() {
     follow_page("java");
+    run_worker("java");
 }
 
 #[test]
 #[ignore = "requires the full client matrix, Node.js"]
 fn typescript_page_works() {
     follow_page("typescript");
+    run_worker("typescript");
+}
+
+#[test]
+fn rust_handler_serves_healthy_keys_while_others_wait() {
+    dispatcher::run("rust");
+}
+
+#[test]
+#[ignore = "requires the Python clients"]
+fn python_handler_serves_healthy_keys_while_others_wait() {
+    dispatcher::run("python");
+}
+
+#[test]
+#[ignore = "requires the full client matrix, the Go clients"]
+fn go_handler_serves_healthy_keys_while_others_wait() {
+    dispatcher::run("go");
+}
+
+#[test]
+#[ignore = "requires the full client matrix, Maven"]
+fn java_handler_serves_healthy_keys_while_others_wait() {
+    dispatcher::run("java");
+}
+
+#[test]
+#[ignore = "requires the full client matrix, Node.js"]
+fn typescript_handler_serves_healthy_keys_while_others_wait() {
+    dispatcher::run("typescript");
+}
+
+#[test]
+#[ignore = "requires the full client matrix, Maven"]
+fn spring_container_retries() {
+    let guide = Guide::start("java");
+    run(&mut guide.example("publish"));
+    guide
+        .start_example("spring")
+        .expect_in_order(&FIRST_BOOKINGS);
+}
+
+#[test]
+#[ignore = "requires the Python clients"]
+fn testing_page_works() {
+    let scratch = Scratch::new("corelog-testing").unwrap();
+    std::os::unix::fs::symlink(binary().unwrap(), scratch.path().join("corelog")).unwrap();
+    let path = std::env::var("PATH").unwrap();
+    run(Command::new(launcher("python-tests"))
+        .arg(format!("--basetemp={}/pytest", scratch.path().display()))
+        .env("PATH", format!("{}:{path}", scratch.path().display())));
+}
+
+#[test]
+#[ignore = "requires the Python clients"]
+fn tracing_page_works() {
+    let guide = Guide::start("python");
+    let [port] = free_ports().unwrap();
+    let mut handler = Service::listen(guide.example("traced"), guide.log("traced"), port);
+    let page = read_page("tracing").replace(":8000", &format!(":{port}"));
+    let blocks = readme::examples(&page, "# ");
+    guide.shell(blocks[1]);
+    let output = handler.output();
+    for (text, count) in [
+        (r#""trace_id": "0x4bf92f3577b34da6a3ce929d0e0e4736""#, 2),
+        (r#""parent_id": "0x00f067aa0ba902b7""#, 2),
+        (r#""status_code": "ERROR""#, 1),
+        (r#""attempt": 2"#, 1),
+    ] {
+        assert_eq!(output.matches(text).count(), count, "{text}: {output}");
+    }
+    assert!(guide.shell(blocks[2]).contains("alice"));
+}
+
+#[test]
+fn outbox_page_works() {
+    let broker = Broker::start(Options::default()).unwrap();
+    let scratch = Scratch::new("corelog-outbox").unwrap();
+    let program = repository().join("examples/python/outbox.py");
+    fs::copy(program, scratch.path().join("outbox.py")).unwrap();
+    let script = format!(
+        "cd {:?}; export no_proxy=127.0.0.1 CORELOG_URL=http://{}\n{}",
+        scratch.path(),
+        broker.http_address(),
+        readme::examples(&read_page("outbox"), "# ")[0]
+    );
+    let output = readme::run(&script, &broker.kafka_address());
+    let expected = "\ncrashed\nalice 10 duplicate\nalice 20 duplicate\n10\n20\n";
+    assert!(output.ends_with(expected), "{output}");
 }
 
 #[test]

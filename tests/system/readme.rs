@@ -2,13 +2,15 @@
 
 use std::process::Command;
 
-use corelog_harness::broker::{Broker, Options, binary};
+use corelog_harness::broker::{Broker, Options, binary, free_ports};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
 use corelog_harness::zones::TestCluster;
 
+use crate::languages::Service;
 use crate::security::cli::SecureDev;
 
+const README: &str = include_str!("../../README.md");
 const QUICK_START: &str = include_str!("../../docs/quick-start.md");
 
 /// The `sh` blocks between `heading` and the next heading.
@@ -59,8 +61,6 @@ fn quick_start_works() {
 fn poison_message_is_retried_dead_lettered_and_redriven_in_key_order() {
     let broker = Broker::start(Options::default()).unwrap();
     let blocks = examples(QUICK_START, "## Retry a poison message");
-    let readme = include_str!("../../README.md");
-    assert_eq!(examples(readme, "## A short tour"), blocks);
     let run = |index: usize| run(blocks[index], &broker.kafka_address());
     assert!(run(0).ends_with(")\nbob paid 5\n"));
     // The dead letter is published shortly after the last attempt.
@@ -72,6 +72,40 @@ fn poison_message_is_retried_dead_lettered_and_redriven_in_key_order() {
         "{report}"
     );
     assert!(run(2).ends_with("\nalice paid 1000\nalice paid 20\n"));
+}
+
+#[test]
+fn tour_retries_a_payment_until_its_handler_is_repaired() {
+    let broker = Broker::start(Options::default()).unwrap();
+    let scratch = Scratch::new("readme").unwrap();
+    let [port] = free_ports().unwrap();
+    let serve = |source: &str| {
+        let mut python = Command::new("python3");
+        python.args(["-u", "-c", &source.replace("8000", &port.to_string())]);
+        Service::listen(python, scratch.path().join("handler.log"), port)
+    };
+    let page = README.replace(":8000", &format!(":{port}"));
+    let blocks = examples(&page, "## A short tour");
+    let run = |index: usize| run(blocks[index], &broker.kafka_address());
+
+    let source = include_str!("../../examples/tour.py");
+    let mut handler = serve(source);
+    run(0);
+    let output = handler.output();
+    assert!(output.contains("bob paid 5\n"), "{output}");
+    assert!(!output.contains("alice paid"), "{output}");
+    // The dead letter is published shortly after the last attempt.
+    let report = wait::for_value("the dead letter", || {
+        Some(run(1)).filter(|output| output.contains("transient"))
+    });
+    assert!(report.contains("invalid literal"), "{report}");
+    drop(handler);
+
+    let repair = r#"int(amount.replace(b",", b""))"#;
+    assert!(README.contains(repair));
+    let mut handler = serve(&source.replace("int(amount)", repair));
+    run(2);
+    handler.expect_in_order(&["alice paid 1000\n", "alice paid 20\n"]);
 }
 
 #[test]

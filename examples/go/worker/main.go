@@ -10,6 +10,7 @@ import (
 	"os/signal"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -60,6 +61,7 @@ func main() {
 		log.Fatal(err)
 	}
 	defer db.Close()
+	db.SetMaxOpenConns(1) // SQLite has one writer.
 	_, err = db.Exec("CREATE TABLE IF NOT EXISTS ledger (id TEXT PRIMARY KEY, account TEXT, amount INTEGER)")
 	if err != nil {
 		log.Fatal(err)
@@ -70,8 +72,8 @@ func main() {
 		kgo.SeedBrokers(strings.Split(brokers, ",")...),
 		kgo.ShareGroup("ledger"),
 		kgo.ConsumeTopics("payments"),
-		// The records of a fetch share one lease of 30 seconds. Raise this if they are quick to process.
-		kgo.ShareMaxRecords(1),
+		// The records of a fetch share one lease of 30 seconds. Lower this if they are slow to process.
+		kgo.ShareMaxRecords(16),
 		kgo.ShareMaxRecordsStrict(),
 	)
 	if err != nil {
@@ -90,9 +92,12 @@ func main() {
 		if err := fetches.Err(); err != nil {
 			log.Print(err)
 		}
+		var jobs sync.WaitGroup
 		for _, record := range fetches.Records() {
-			record.Ack(book(db, record, topicID))
+			jobs.Go(func() { record.Ack(book(db, record, topicID)) })
 		}
+		// The next poll accepts every record that has no Ack yet, even if its job then fails.
+		jobs.Wait()
 		if err := client.FlushAcks(ctx); err != nil {
 			log.Print(err)
 		}
