@@ -41,7 +41,8 @@ fn small_fetches_read_each_batch_once() {
             let count = page["messages"].as_array().unwrap().len();
             assert!(count > 0, "{page}");
             received += count;
-            let next = |it: &Value| json!({ "partition": it["partition"], "offset": it["offset"] });
+            let next =
+                |end: &Value| json!({ "partition": end["partition"], "offset": end["offset"] });
             let offsets = page["next_offsets"].as_array().unwrap();
             body["positions"] = offsets.iter().map(next).collect();
         }

@@ -1,5 +1,7 @@
 //! Reads with the broker's authority, for the checks of a change that needs no Read access. No record may reach the client.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use corelog_engine::ids::{Offset, PartitionId};
 use corelog_engine::metadata::Isolation;
@@ -7,11 +9,10 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{Fetch, FetchPartition, Request, Response};
 use corelog_runtime::timeout;
 
-use crate::fetch::service::RESERVE_TIMEOUT;
 use crate::reservation::{Pool, Reservation};
 use crate::service::Service;
 
-/// How long a read waits for the object store, in milliseconds.
+/// How long a read waits for memory, and then for the object store, in milliseconds.
 const READ_WAIT_MS: u64 = 2_000;
 
 /// Reads at least one batch from `start`, or from the log start if that is later. Also returns a reservation of `bytes_max`.
@@ -22,7 +23,7 @@ pub(crate) async fn read_as_broker(
     bytes_max: usize,
 ) -> Result<(Vec<Bytes>, Reservation), Rejection> {
     let reserve = service.shard.pools.reserve(Pool::Responses, bytes_max);
-    let reserved = timeout(RESERVE_TIMEOUT, reserve).await;
+    let reserved = timeout(Duration::from_millis(READ_WAIT_MS), reserve).await;
     let reservation = reserved.ok_or(Rejection::Overloaded)?;
     let fetch = Fetch {
         partitions: vec![FetchPartition {
