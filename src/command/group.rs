@@ -132,7 +132,8 @@ fn list(target: &TenantConnection, output: &Output) -> Result<(), Failure> {
                 cell(&group.state),
             ]
         },
-    )
+    )?;
+    Ok(())
 }
 
 fn reset(arguments: &ResetArguments, output: &Output) -> Result<(), Failure> {

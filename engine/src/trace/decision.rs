@@ -118,7 +118,9 @@ impl Case<'_> {
                 "It has failed, and is retried or dead-lettered once the group has stored a copy.",
             ),
             Stage::Retrying(due_ms) if due_ms > self.now_ms => {
-                Verdict::new(State::Retrying, "It has failed, and waits for a retry.").until(due_ms)
+                Verdict::new(State::Retrying, "It waits for a retry.")
+                    .until(due_ms)
+                    .with_remedy(retry(contract))
             }
             Stage::Retrying(_) => self.available(contract, State::Retrying, "Its retry is due"),
             Stage::Redriven => self.available(contract, State::Redriven, "It was redriven"),
@@ -324,6 +326,9 @@ fn behind_message(blocker: Blocker, contract: Contract, evidence: &Evidence) -> 
             verdict.remedies.push(Remedy::Redrive(offset));
         }
     }
+    if matches!(blocker.stage, Some(Stage::Retrying(_))) {
+        verdict.remedies.push(retry(contract));
+    }
     if blocker.is_skippable {
         verdict.remedies.push(skip(contract, offset));
     }
@@ -335,6 +340,13 @@ fn unit(contract: Contract) -> &'static str {
     match contract {
         Contract::PausePartition => "partition",
         _ => "key",
+    }
+}
+
+fn retry(contract: Contract) -> Remedy {
+    match contract {
+        Contract::PauseKey => Remedy::RetryKey,
+        _ => Remedy::RetryPartition,
     }
 }
 

@@ -193,6 +193,10 @@ pub enum Remedy {
     Redrive(Offset),
     /// Deliver this dead-lettered message to a shadow group.
     RedriveToShadow(Offset),
+    /// Make the retry of the traced message's key due.
+    RetryKey,
+    /// Make the retries of its partition due.
+    RetryPartition,
     /// Give up this message, which blocks the key of the traced one.
     SkipKey(Offset),
     /// Give up this message, which blocks the partition or is delayed.

@@ -146,12 +146,17 @@ fn retry_reports_a_history_that_is_missing() {
     story.evidence.inspection.copy = Some(Offset(40));
     assert!(
         story
-            .expect(State::Retrying, &[])
+            .expect(State::Retrying, &[Remedy::RetryPartition])
             .detail
             .contains("could not be read")
     );
     story.evidence.history = Some(history(2));
-    assert_eq!(story.expect(State::Retrying, &[]).attempts, Some(2));
+    assert_eq!(
+        story
+            .expect(State::Retrying, &[Remedy::RetryPartition])
+            .attempts,
+        Some(2)
+    );
     unordered(Stage::Retrying(NOW_MS)).expect(State::Retrying, &[Remedy::DescribeGroup]);
 }
 
@@ -167,7 +172,7 @@ fn remedies_of_a_blocked_message_name_its_blocker() {
         (
             Contract::PausePartition,
             Some(Stage::Retrying(2_000)),
-            vec![Remedy::SkipPartition(head)],
+            vec![Remedy::RetryPartition, Remedy::SkipPartition(head)],
         ),
         (
             Contract::PauseKey,

@@ -137,7 +137,7 @@ impl Wait {
                 "an added partition waits for the messages from before the topic grew"
             }
             Self::Stall(Stall::Gap) => "the topic has removed earlier messages of the partition",
-            Self::Stall(Stall::Outage) => "nearly all messages fail",
+            Self::Stall(Stall::Outage) => "many messages keep failing",
             Self::Stall(Stall::OrderChange) => {
                 "a partition still has paused, held or stored messages of the previous corelog.order"
             }
@@ -165,7 +165,7 @@ impl Wait {
             Self::Stall(Stall::Unreadable) => "check `corelog cluster health` and the broker's log",
             Self::Stall(Stall::Gap) => "pass the gap with `corelog group skip` and its --partition",
             Self::Stall(Stall::Outage) => {
-                "fix the workers or what they call; delivery resumes automatically"
+                "fix the workers or what they call, and retries resume automatically; `corelog group paused` lists the failing keys"
             }
             Self::Stall(Stall::OrderChange) => {
                 "redrive or skip what `corelog group paused` lists, and let the workers finish the messages behind it; the new order then applies automatically"

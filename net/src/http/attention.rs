@@ -263,11 +263,13 @@ impl Findings {
         if figures.paused_keys > 0 {
             // Like the list of paused keys, this counts only the messages behind the dead-lettered ones.
             let paused = figures.backlog.waiting_for(Wait::Paused);
-            let problem = format!(
-                "{} after a failure, with at least {} waiting",
-                counted(figures.paused_keys, "paused key"),
-                counted(paused.saturating_sub(figures.paused_keys), "message")
+            let mut problem = format!(
+                "{} after a failure",
+                counted(figures.paused_keys, "paused key")
             );
+            if let behind @ 1.. = paused.saturating_sub(figures.paused_keys) {
+                problem += &format!(", with at least {} waiting", counted(behind, "message"));
+            }
             let remedy = Wait::Paused.remedy().unwrap_or_default();
             add(AttentionKind::PausedKeys, Warning, problem, remedy);
         }

@@ -21,8 +21,8 @@ const NAMED_PARTITIONS_MAX: usize = 10;
 pub fn quorum_problem(view: &ClusterView) -> Option<String> {
     view.controller.is_none().then(|| match view.voters.len() {
         0 => String::from("no controller: the state of the quorum is unknown"),
-        voters => format!(
-            "no controller: quorum lost ({} of {voters} voters reachable)",
+        voters if view.reachable_voters > voters / 2 => format!("no controller: {} of {voters} voters are reachable, but have elected none; check their disks and load", view.reachable_voters),
+voters => format!("no controller: quorum lost ({} of {voters} voters reachable)",
             view.reachable_voters
         ),
     })

@@ -333,6 +333,16 @@ fn remedy_view(remedy: Remedy, topic: &str, group: &str, subject: &Subject) -> a
             "Deliver it to a separate share group".to_owned(),
             select("dlq redrive", offset).option("shadow-group", format!("{group}.shadow")),
         ),
+        Remedy::RetryKey if let Some((name, key)) = subject.key.as_deref().and_then(key_option) => {
+            (
+                "Retry its key now".to_owned(),
+                on_topic("group retry").option(name, key),
+            )
+        }
+        Remedy::RetryKey | Remedy::RetryPartition => (
+            "Retry the messages of its partition now".to_owned(),
+            on_topic("group retry").option("partition", partition),
+        ),
         Remedy::SkipKey(offset) => match subject.key.as_deref().and_then(key_option) {
             Some((name, key)) => (
                 format!("Give up offset {offset} for good"),

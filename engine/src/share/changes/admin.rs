@@ -278,6 +278,9 @@ pub fn retry_now(
             && state.window.get(offset).is_none()
         {
             count += 1;
+            if key.is_some() {
+                state.outage.add_exempt(offset);
+            }
             let due_ms = row.due_ms.min(now_ms);
             state.write(Entry::ParkedRow(offset, ParkedMessage { due_ms, ..row }));
             state.end_transition(cx);

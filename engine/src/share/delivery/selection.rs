@@ -37,7 +37,7 @@ const MESSAGES_MAX: u32 = 16_384;
 /// The selection passes over at most this many ready messages that are not cached.
 const UNCACHED_MAX: usize = 32;
 
-/// Redriven messages come first in one of this many leases, so that a backlog cannot starve them.
+/// Redriven messages and exempt retries come first in one of this many leases, so that a backlog cannot starve them.
 const REDRIVE_INTERVAL_LEASES: u64 = 8;
 
 /// Keys take turns in one of this many large leases. The others take the oldest messages, which share batches and keep the long
@@ -177,7 +177,12 @@ impl<'a> Selection<'a> {
     }
 
     fn add_ordinary(&mut self, state: &State, cx: &ShareContext) {
-        let due = |reason| state.parked.due(reason, cx.now.wall.0);
+        let is_exempt =
+            |offset: &u64| state.outage.is_ongoing() && state.outage.exempt.contains(offset);
+        let due = |reason| {
+            let due = state.parked.due(reason, cx.now.wall.0);
+            due.filter(move |(offset, _)| reason != Reason::Retry || !is_exempt(offset))
+        };
         let number = state.progress.last_lease + 1;
         let prefers_redriven = number.is_multiple_of(REDRIVE_INTERVAL_LEASES);
         // The keys of the window and those of the lanes take turns.
@@ -185,6 +190,7 @@ impl<'a> Selection<'a> {
         // So do retries and untried messages, if an outage limits both.
         let prefers_retries = prefers_lanes || state.outage.trickle_end.is_none();
         if prefers_redriven {
+            self.add_exempt(state, cx);
             self.add_parked(due(Reason::Redriven));
         }
         if prefers_retries {
@@ -206,8 +212,19 @@ impl<'a> Selection<'a> {
             self.add_parked(due(Reason::Retry));
         }
         if !prefers_redriven {
+            self.add_exempt(state, cx);
             self.add_parked(due(Reason::Redriven));
         }
+    }
+
+    /// Adds the retries that are no probes.
+    fn add_exempt(&mut self, state: &State, cx: &ShareContext) {
+        let probes = (
+            mem::replace(&mut self.retries_left, u32::MAX),
+            self.has_retries,
+        );
+        self.add_parked(state.exempt_retries(cx.now.wall.0));
+        (self.retries_left, self.has_retries) = probes;
     }
 
     pub fn is_isolated(&self) -> bool {
@@ -422,6 +439,7 @@ impl<'a> Selection<'a> {
         {
             let (attempt, first_seen_ms) = match content {
                 Content::Parked(Message { history, .. }) if history.attempts > 0 => {
+                    state.outage.exempt.remove(&offset);
                     state.progress.totals.redelivered += 1;
                     (history.attempts.saturating_add(1), history.first_seen_ms)
                 }
@@ -557,5 +575,6 @@ fn available(state: &State, cx: &ShareContext) -> u32 {
     let parked = state
         .parked
         .ready_count(cx.now.wall.0, 64, retries_max.min(64) as usize);
-    (state.window.counts.ready + parked as u64).min(messages_max.into()) as u32
+    (state.window.counts.ready + parked.max(state.exempt_retries(cx.now.wall.0).count()) as u64)
+        .min(messages_max.into()) as u32
 }

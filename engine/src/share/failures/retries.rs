@@ -209,6 +209,9 @@ fn retry(
 ) {
     let offset = message.offset.0;
     let reason = Reason::Retry;
+    if message.history.attempts <= 1 {
+        state.outage.add_exempt(offset);
+    }
     if state.parked.count(reason) == 0 {
         state.progress.retry_settings = Some(settings_hash(cx));
     }

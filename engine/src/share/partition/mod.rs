@@ -26,7 +26,7 @@ use super::failures::{RESERVATION_SENDER, retries};
 use super::source::{Buffers, Lookup, SourceWatch, within};
 use super::state::State;
 use super::state::outage::Outage;
-use super::tables::entry::{CopyRef, Entry};
+use super::tables::entry::{CopyRef, Entry, Reason};
 use super::tables::journal::read_records;
 use super::waiting::opening::Opening;
 use super::waiting::rewrite::Rewrite;
@@ -43,6 +43,9 @@ use crate::time::Monotonic;
 
 /// Lanes count as being delivered for this long after a chunk was opened, in milliseconds.
 const DRAINING_MS: u64 = 10_000;
+
+/// A new leader continues an outage with at most this many failures.
+const INHERITED_FAILURES_MAX: usize = 256;
 
 /// The state machine of one retry log.
 ///
@@ -199,6 +202,15 @@ impl SharePartition {
             // Workers still hold the leases of the previous leader, whose deadlines were on its own clock.
             self.state.restart_leases(now);
         }
+        if let Some(since_ms) = self.state.progress.outage_since_ms {
+            let retries = self.state.parked.due(Reason::Retry, u64::MAX);
+            let failed = Vec::from_iter(
+                retries
+                    .take(INHERITED_FAILURES_MAX)
+                    .map(|(offset, _)| offset),
+            );
+            self.state.outage.resume(since_ms, failed, now);
+        }
         self.watch.inherit(&self.state, now);
         self.next_wake = Some(now);
         Ok(())
@@ -268,6 +280,7 @@ impl SharePartition {
         let has_failures = state.has_failures();
         let stored = state.parked.len() as u64 + state.lanes.messages;
         state.outage.poll(has_failures, stored, cx);
+        state.progress.outage_since_ms = state.outage.since_ms();
         if has_final_keys {
             oversized::restore_next(state, source, copies, cx);
         }

@@ -301,6 +301,8 @@ impl Buffers {
             let mut needed = needs.copies.clone();
             needed.extend(within(failed.map(|row| row.copy), bytes_max));
             if needs.has_demand {
+                let exempt = state.exempt_retries(now_ms).take(count);
+                needed.extend(within(exempt.map(|(_, row)| row.copy), bytes_max));
                 for reason in [Reason::Redriven, Reason::Retry, Reason::Delayed] {
                     needed.extend(within(
                         parked

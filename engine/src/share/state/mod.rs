@@ -17,7 +17,9 @@ use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
 use crate::producer::Voids;
 use crate::share::tables::Tables;
-use crate::share::tables::entry::{Chunk, Entry, Format, KeyHash, Lease, Order, Progress, Reason};
+use crate::share::tables::entry::{
+    Chunk, Entry, Format, KeyHash, Lease, Order, ParkedMessage, Progress, Reason,
+};
 use crate::share::tables::journal::Journal;
 use crate::share::{Message, ShareContext, ShareEffect, ShareSettings, secret_hash};
 use crate::time::Monotonic;
@@ -236,6 +238,22 @@ impl State {
     pub fn has_failures(&self) -> bool {
         let counts = &self.window.counts;
         self.parked.count(Reason::Retry) + counts.failed + counts.leased > 0
+    }
+
+    /// The retries that can be leased although an outage limits the others.
+    pub fn exempt_retries(&self, now_ms: u64) -> impl Iterator<Item = (u64, ParkedMessage)> {
+        let offsets = self
+            .outage
+            .exempt
+            .iter()
+            .rev()
+            .take_while(|_| self.outage.is_ongoing());
+        offsets.filter_map(move |&offset| {
+            let row = self.parked.get(offset)?;
+            let is_next = !row.key.is_ordered() || self.head(row.key) == Some(offset);
+            let is_due = row.reason == Reason::Retry && row.due_ms <= now_ms;
+            (is_due && is_next && self.window.get(offset).is_none()).then_some((offset, row))
+        })
     }
 
     /// Whether the message at `offset` was purged during this lease.

@@ -4,10 +4,12 @@
 //! Untried messages still flow, because the failures may be those of one customer. They join the probes once many have been stored
 //! without a success. After `corelog.outage.max.ms`, attempts count again until a message succeeds.
 //!
+//! For the same reason, the first retry of a message is *exempt*: it does not wait for a turn among the probes.
+//!
 //! A partition with too few failing messages to tell *surveys* the other partitions of the subscription, one after another, until
 //! their failures together suffice or one of them has recent successes.
 //!
-//! Nothing here is stored. A new leader notices the outage again, which costs some messages one attempt.
+//! Only the start of an outage is stored. A new leader continues it, and counts the waiting retries as its failures.
 
 use alloc::collections::BTreeSet;
 
@@ -39,9 +41,14 @@ const PROBE_INTERVAL_MS_MAX: u64 = 10_000;
 const SURVEYED_MAX: u32 = 256;
 const SURVEY_PAUSE_MS: u64 = 1_000;
 
+/// The most exempt retries. Those of the newest messages are kept.
+const EXEMPT_MAX: usize = 256;
+
 #[derive(Debug, Default)]
 pub struct Outage {
     phase: Phase,
+    /// The offsets of the exempt retries, and of some that are gone.
+    pub exempt: BTreeSet<u64>,
     /// The offsets of the failures that no success outweighs. The retries of a few bad messages are not an outage.
     failing: BTreeSet<u64>,
     /// The number of failures that recent successes still outweigh.
@@ -63,7 +70,7 @@ enum Phase {
     #[default]
     Healthy,
     Probing {
-        since: Monotonic,
+        since_ms: u64,
         next_probe_at: Monotonic,
         probes: u32,
     },
@@ -124,18 +131,38 @@ impl Outage {
     }
 
     fn begin(&mut self, cx: &ShareContext) {
-        let since = cx.now.monotonic;
         if matches!(self.phase, Phase::Healthy) && cx.policy.outage_ms_max > 0 {
-            let next_probe_at = since.plus_ms(PROBE_INTERVAL_MS_MIN);
-            self.phase = Phase::Probing {
-                since,
-                next_probe_at,
-                probes: 0,
-            };
+            self.resume(cx.now.wall.0, [], cx.now.monotonic);
         }
     }
 
-    /// Brings the next probe forward, because an operator expects it to succeed.
+    /// Enters an outage that began at `since_ms`, in which the messages at these offsets have failed.
+    pub fn resume(&mut self, since_ms: u64, failed: impl IntoIterator<Item = u64>, now: Monotonic) {
+        self.failing.extend(failed);
+        let next_probe_at = now.plus_ms(PROBE_INTERVAL_MS_MIN);
+        self.phase = Phase::Probing {
+            since_ms,
+            next_probe_at,
+            probes: 0,
+        };
+    }
+
+    /// When the outage began, in milliseconds since the Unix epoch.
+    pub fn since_ms(&self) -> Option<u64> {
+        match self.phase {
+            Phase::Probing { since_ms, .. } => Some(since_ms),
+            Phase::Healthy | Phase::Exhausted => None,
+        }
+    }
+
+    pub fn add_exempt(&mut self, offset: u64) {
+        if self.exempt.len() == EXEMPT_MAX {
+            self.exempt.pop_first();
+        }
+        self.exempt.insert(offset);
+    }
+
+    /// Brings the next probe forward, because it is expected to succeed.
     pub fn probe_at(&mut self, now: Monotonic) {
         if let Phase::Probing {
             next_probe_at,
@@ -170,13 +197,7 @@ impl Outage {
         self.stored_before = None;
         self.trickle_end = None;
         match self.phase {
-            Phase::Probing { since, .. } if !self.failing.is_empty() => {
-                self.phase = Phase::Probing {
-                    since,
-                    next_probe_at: now,
-                    probes: 0,
-                }
-            }
+            Phase::Probing { .. } if !self.failing.is_empty() => self.probe_at(now),
             Phase::Healthy => {}
             Phase::Probing { .. } | Phase::Exhausted => self.end(),
         }
@@ -198,7 +219,9 @@ impl Outage {
     pub fn poll(&mut self, has_failures: bool, stored: u64, cx: &mut ShareContext) {
         let now = cx.now.monotonic;
         match self.phase {
-            Phase::Probing { since, .. } if now.ms_since(since) >= cx.policy.outage_ms_max => {
+            Phase::Probing { since_ms, .. }
+                if cx.now.wall.0.saturating_sub(since_ms) >= cx.policy.outage_ms_max =>
+            {
                 self.phase = Phase::Exhausted
             }
             Phase::Probing { .. } if !has_failures => self.end(),
@@ -228,7 +251,8 @@ impl Outage {
     pub fn on_response(&mut self, result: CallResult, cx: &mut ShareContext) {
         let count = match share_response(result) {
             Some(ShareResponse::CountFailing(count)) => count,
-            // An unavailable partition says nothing about the workers.
+            // An unavailable partition says nothing about the workers, so it ends no outage.
+            _ if self.is_ongoing() => return self.survey = None,
             _ => Some(0),
         };
         if let Some((asked, failing)) = self.survey.take() {

@@ -221,6 +221,9 @@ pub struct Progress {
     /// A hash of the retry settings that all waiting retries follow.
     #[n(19)]
     pub retry_settings: Option<u32>,
+    /// When the current outage began, in milliseconds since the Unix epoch.
+    #[n(20)]
+    pub outage_since_ms: Option<u64>,
 }
 
 /// Lost messages of an ordered partition, whose keys are unknown.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use percent_encoding::percent_decode_str;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use reqwest::Url;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 
@@ -22,6 +22,12 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 const VALUE_BYTES_MIN: usize = 4;
 /// The same for a part of a value, such as the token after `Bearer`.
 const PART_BYTES_MIN: usize = 8;
+/// All but the unreserved characters of RFC 3986.
+const ESCAPED_IN_URLS: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
 /// The headers that frame a request or describe its message, besides those with the prefixes `ce-` and `corelog-`.
 const RESERVED_NAMES: [&str; 7] = [
     "content-length",
@@ -74,7 +80,18 @@ impl Secrets {
         let parts = value.split([' ', ',', ';', '=', '&', '"']);
         let parts = parts.filter(|part| part.len() >= PART_BYTES_MIN);
         let whole = (value.len() >= VALUE_BYTES_MIN).then_some(value);
-        self.texts.extend(parts.chain(whole).map(String::from));
+        for text in parts.chain(whole) {
+            // A response may quote the secret in JSON or in a URL.
+            let in_json = serde_json::Value::from(text).to_string();
+            let in_json = &in_json[1..in_json.len() - 1];
+            let in_url = utf8_percent_encode(text, ESCAPED_IN_URLS).to_string();
+            self.texts.extend([
+                text.into(),
+                in_json.into(),
+                in_json.replace('/', "\\/"),
+                in_url,
+            ]);
+        }
     }
 
     /// Adds the lines of a header file.
@@ -94,11 +111,15 @@ impl Secrets {
                     "line {number} is not a header; write it as `Name: value`"
                 ));
             };
+            if has_login && name == AUTHORIZATION {
+                return Err(format!(
+                    "line {number} sets Authorization, and so does the user in the URL; remove one of them"
+                ));
+            }
             let text = name.as_str();
             if RESERVED_NAMES.contains(&text)
                 || text.starts_with("ce-")
                 || text.starts_with("corelog-")
-                || (has_login && name == AUTHORIZATION)
             {
                 return Err(format!(
                     "line {number} has a header that the forwarder controls; remove the line"
@@ -229,5 +250,8 @@ mod tests {
             "1 é [redacted], [redacted], [redacted], [redacted]."
         );
         assert_eq!(secrets.redact("bad 12345678 more", 6), "bad [redacted]");
+        let secrets = Secrets::default().with_lines("Key: abc/de+f/gh").unwrap();
+        let quoted = r"abc\/de+f\/gh abc%2Fde%2Bf%2Fgh";
+        assert_eq!(secrets.redact(quoted, 100), "[redacted] [redacted]");
     }
 }

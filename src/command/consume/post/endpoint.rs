@@ -24,6 +24,8 @@ use crate::output::Output;
 use crate::units::format_duration_ms;
 
 const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+/// A response with more headers is invalid.
+const RESPONSE_HEADERS_MAX: usize = 1_000;
 /// Many servers close a connection after five idle seconds. A request that is sent at that moment would use an attempt.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 /// A response is read up to this size, so that its connection can be used again.
@@ -69,6 +71,7 @@ impl Endpoint {
             .no_proxy()
             .redirect(redirect::Policy::none())
             .http1_only()
+            .http1_max_headers(RESPONSE_HEADERS_MAX)
             .pool_idle_timeout(IDLE_TIMEOUT)
             .timeout(timeout)
             // This must expire first, or a host that is down would look like a slow handler.

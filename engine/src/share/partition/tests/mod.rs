@@ -19,7 +19,6 @@ use alloc::vec;
 use self::world::*;
 use super::*;
 use crate::rejection::Rejection;
-use crate::share::tables::entry::Reason;
 use crate::share::{
     Availability, Contract, ErrorClass, Failure, Holder, LeaseRequest, Message, Outcome, Recipient,
     Settled, Settlement, ShareAction, ShareResponse, ShareSettings, SubscriptionKind, WorkerId,

@@ -38,6 +38,20 @@ fn outage_uses_no_attempts_and_ends_by_itself() {
 }
 
 #[test]
+fn outage_continues_under_new_leaders_until_its_limit() {
+    let mut world = with_keys(30);
+    for _ in 0..OUTAGE_MS_MAX / 10_000 - 1 {
+        work(&mut world, 10, u64::MAX);
+        world.fail_over();
+        world.run();
+        let status = world.status();
+        assert_eq!((status.stall, status.paused_keys), (Some(Stall::Outage), 0));
+    }
+    work(&mut world, 30, u64::MAX);
+    assert_eq!(world.status().paused_keys, 30);
+}
+
+#[test]
 fn bad_messages_are_dead_lettered_once_the_outage_has_lasted_too_long() {
     let mut world = with_keys(30);
     work(&mut world, OUTAGE_MS_MAX / 1_000 + 20, u64::MAX);
@@ -49,6 +63,28 @@ fn run_of_bad_messages_does_not_stall_the_keys_behind_it() {
     let mut world = with_keys(1_100);
     work(&mut world, 12, 1_000);
     assert_eq!(world.status().totals.acked, 100);
+}
+
+#[test]
+fn healthy_key_that_fails_once_does_not_wait_for_the_retries_of_bad_ones() {
+    let mut world = with_keys(1_000);
+    work(&mut world, 30, u64::MAX);
+    world.publish("zz");
+    // The second failure is followed by a request of the operator.
+    for attempt in 1..=3 {
+        let held = world.fetch(100);
+        let own = held.iter().find(|delivery| delivery.offset() == 1_000);
+        assert_eq!(own.map(|delivery| delivery.attempt), Some(attempt));
+        world.settle(&held, release());
+        if attempt == 2 {
+            let key = Some(b"z".to_vec().into());
+            world
+                .handle(ShareAction::RetryNow(key, Offset::ZERO))
+                .unwrap();
+        }
+        world.sleep(1_000);
+    }
+    assert_eq!(world.status().stall, Some(Stall::Outage));
 }
 
 #[test]

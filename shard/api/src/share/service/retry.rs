@@ -52,7 +52,7 @@ impl ShareGroups<'_> {
             retain_yielding(&mut logs, is_ordered).await;
             if logs.is_empty() {
                 return Err(invalid(
-                    "nothing was retried, because the retries of a key can be found only in a topic with corelog.order=key; omit the key to retry the whole topic, or one partition",
+                    "nothing was retried, because the retries of a key can be found only in a topic with corelog.order=key, and none of the selected topics that the user may read has it; omit the key to retry the whole topic, or one partition",
                 ));
             }
         }
