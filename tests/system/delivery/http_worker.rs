@@ -1,10 +1,11 @@
 //! The worker of `docs/http.md`, and its requests while a partition is unavailable.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::process::{Child, Command};
 
 use corelog_harness::scratch::Scratch;
-use corelog_harness::wait;
+use corelog_harness::{wait, zones};
 use serde_json::{Value, json};
 
 use super::Fixture;
@@ -119,6 +120,9 @@ fn worker_of_the_guide_runs_other_keys_while_it_holds_one() {
 #[test]
 fn requests_of_a_worker_report_an_unavailable_partition() {
     let mut fixture = Fixture::zones();
+    // A broker that has just started may not get partitions yet.
+    fixture.create_topic("replicated", 3, json!({}));
+    fixture.cluster.wait_fully_replicated().unwrap();
     fixture
         .cluster
         .create_topic_with_replicas("jobs", 3, 1)
@@ -126,6 +130,9 @@ fn requests_of_a_worker_report_an_unavailable_partition() {
     let messages = [0, 1, 2].map(|partition| json!({ "partition": partition, "payload": "x" }));
     fixture.publish_json("jobs", json!(messages));
     let held = fixture.lease("workers", "jobs", 3);
+    let addresses = fixture.cluster.addresses();
+    let leaders = [0, 1, 2].map(|partition| zones::leader(&addresses, "jobs", partition).unwrap());
+    assert_eq!(BTreeSet::from_iter(&leaders).len(), 3, "{leaders:?}");
     fixture.cluster.brokers[2].kill9().unwrap();
 
     let renewal = json!({ "worker_id": "one", "lease_ms": 60_000 });

@@ -17,7 +17,7 @@ use corelog_runtime::{spawn_local, timeout};
 
 use super::ShareGroups;
 use super::subscriptions::RetryLog;
-use crate::service::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
+use crate::service::routing::{IN_FLIGHT_REQUESTS_MAX, RETRY_TIMEOUT_MS, fan_out};
 
 /// A client without membership may be running for this long after its last request, in milliseconds. This is the default
 /// session timeout of a member.
@@ -30,6 +30,15 @@ const LISTING_TIMEOUT: Duration = Duration::from_millis(500);
 pub fn has_worker(status: &ShareStatus) -> bool {
     let is_recent = |idle_ms| idle_ms < MEMBERLESS_SESSION_MS;
     status.leased > 0 || status.memberless_idle_ms.is_some_and(is_recent)
+}
+
+/// Limits the wait for a response. The time runs from this call, although [`fan_out`] awaits one response after another.
+fn within<T: 'static>(
+    limit: Duration,
+    sent: impl Future<Output = Result<T, Rejection>> + 'static,
+) -> impl Future<Output = Result<T, Rejection>> {
+    let response = spawn_local(timeout(limit, sent));
+    async { response.await.unwrap_or(Err(Rejection::RequestTimedOut)) }
 }
 
 impl ShareGroups<'_> {
@@ -86,8 +95,12 @@ impl ShareGroups<'_> {
             lease_ms,
             age_ms_max,
         };
-        let requests = logs.iter().map(|log| (log.log, Renew(renewal)));
-        Ok(self.call_each(requests).await)
+        // A hanging leader must not hold up the worker's next renewal, on which its leases in the other logs depend.
+        let results = fan_out(IN_FLIGHT_REQUESTS_MAX, logs, |log| {
+            let sent = self.call(log.log, Renew(renewal));
+            within(Duration::from_millis(RETRY_TIMEOUT_MS), sent)
+        });
+        Ok(results.await)
     }
 
     /// Those of `groups` that are known to have a running worker. An HTTP fetch reaches all partitions of its topics, so only
@@ -105,9 +118,8 @@ impl ShareGroups<'_> {
         let found = fan_out(IN_FLIGHT_REQUESTS_MAX, topics, |(group, topic)| {
             let partition = PartitionIndex(0);
             let sent = self.call(PartitionId { topic, partition }, DescribeShare);
-            // The timeouts of concurrent requests must run concurrently, and `fan_out` awaits one after another.
-            let status = spawn_local(timeout(LISTING_TIMEOUT, sent));
-            async move { has_worker(&status.await?.ok()?).then_some(group) }
+            let status = within(LISTING_TIMEOUT, sent);
+            async move { has_worker(&status.await.ok()?).then_some(group) }
         });
         found.await.into_iter().flatten().collect()
     }
