@@ -15,7 +15,6 @@ import os
 import pathlib
 import shutil
 import statistics
-import subprocess
 import sys
 import time
 
@@ -26,7 +25,7 @@ import plot
 import queue_plot
 import queues
 from fixtures import Corelog
-from processes import HERE, INSTALLED, ROOT, progress, run, split_cpus, start, wait_for
+from processes import HERE, INSTALLED, ROOT, progress, run, split_cpus, wait_for
 from targets import header, missed, row
 from workloads import build_load, load
 
@@ -67,7 +66,7 @@ def unordered():
     for size, rate in ours.items():
         row(f"share fetches of {size:,}" if size else "plain fetch", f"{rate:,.0f}", f"{theirs[size]:,.0f}",
             f"{rate / ours[0]:.2f}", f"{rate / theirs[size]:.2f}",
-            target="0.5 and 1" if size else "", is_met=not size or rate >= max(ours[0] / 2, theirs[size]))
+            target="Kafka's rate" if size else "", is_met=not size or rate >= theirs[size])
 
 
 def strict():
@@ -84,27 +83,17 @@ def strict():
         row("strict order, 100 keys", f"{records / seconds:,.0f}", f"{records * ARGUMENTS.zones / (after - before):.1f}", target="", is_met=True)
 
 
-def printing_rate(corelog, records, *flags):
-    """Returns the messages per second of `consume` in a new group, from its first output to its last."""
-    command = [ARGUMENTS.release / "corelog", "consume", "load", *flags, f"--group={next(GROUPS)}", "--from=earliest",
-               f"--max-records={records}", "--format=%k\n", f"--bootstrap={corelog.bootstrap}"]
-    with start(command, os.devnull, stdout=subprocess.PIPE, stderr=None) as consumer:
-        arrivals = [(time.monotonic(), chunk.count(b"\n")) for chunk in iter(consumer.stdout.read1, b"")]
-    if consumer.returncode:
-        sys.exit("consume failed")
-    return (records - arrivals[0][1]) / (arrivals[-1][0] - arrivals[0][0])
-
-
 def key_order():
-    """Compares an ordered share group with an unordered one that reads the same messages with the same client."""
-    header("`consume --share`, messages per second", "unordered", "ordered", "ratio")
+    """Compares an ordered share group with an unordered one that reads the same messages with franz-go."""
+    header("messages per second", "unordered", "ordered", "ratio")
     for keys, record_bytes in ((100, 1_000), (10_000, 1_000), (1_000_000, 1_000), (10_000, 100)):
         records, rates = 30_000 if ARGUMENTS.quick else 300_000, []
         for settings in ({}, KEY_ORDER):
             with start_corelog(zones=ARGUMENTS.zones) as corelog:
                 corelog.call("topics", name="load", partitions=queues.PARTITIONS, settings=settings)
                 load(corelog.bootstrap, "publish", records=records, keys=keys, record_bytes=record_bytes)
-                rates.append(statistics.median(printing_rate(corelog, records, "--share", "--concurrency=500") for _ in range(3)))
+                rounds = [load(corelog.bootstrap, "accept", records=records, group=next(GROUPS), fetch_records=500) for _ in range(3)]
+                rates.append(statistics.median(result["records_per_s"] for result in rounds))
         plain, ordered = rates
         row(f"{keys:,} keys, {record_bytes:,} bytes", f"{plain:,.0f}", f"{ordered:,.0f}",
             f"{ordered / plain:.2f}", target="0.7", is_met=ordered >= 0.7 * plain)

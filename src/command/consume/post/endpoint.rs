@@ -70,6 +70,8 @@ impl Endpoint {
             .user_agent(concat!("corelog/", env!("CARGO_PKG_VERSION")))
             .no_proxy()
             .redirect(redirect::Policy::none())
+            // The default policy copies every request, for errors that only HTTP/2 has.
+            .retry(reqwest::retry::never())
             .http1_only()
             .http1_max_headers(RESPONSE_HEADERS_MAX)
             .pool_idle_timeout(IDLE_TIMEOUT)
