@@ -67,13 +67,26 @@ impl WorkerPermit {
     }
 }
 
-/// Derives the credentials of a new password on the worker thread.
+/// The salts of a password that replaces another.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Salts {
+    /// Random ones.
+    New,
+    /// Those of the current password, so that one SCRAM exchange can verify either.
+    Current,
+}
+
+/// Derives the credentials of a password on the worker thread. Those in `current` that match it are returned as they are.
 ///
 /// # Errors
 /// If the password is empty or too long, or the worker is overloaded.
-pub async fn hash_password(password: String) -> Result<Vec<ScramCredential>, DetailedRejection> {
+pub async fn hash_password(
+    password: String,
+    current: Vec<ScramCredential>,
+    salts: Salts,
+) -> Result<Vec<ScramCredential>, DetailedRejection> {
     let permit = WorkerPermit::acquire(None).await;
-    let result = permit.run(move || derive(&password)).await;
+    let result = permit.run(move || derive(&password, &current, salts)).await;
     result
         .map_err(|error| DetailedRejection::new(Rejection::Overloaded, error.to_string()))?
         .map_err(|message| DetailedRejection::new(Rejection::InvalidRequest, message))
@@ -81,7 +94,7 @@ pub async fn hash_password(password: String) -> Result<Vec<ScramCredential>, Det
 
 /// Derives the credentials of the password in a file, on the calling thread.
 pub fn hash_password_file(path: &Path) -> Result<Vec<ScramCredential>, String> {
-    derive(&read_password_file(path)?)
+    derive(&read_password_file(path)?, &[], Salts::New)
 }
 
 /// Reads the password in a file and checks its length.
@@ -101,8 +114,19 @@ fn check_length(password: &str) -> Result<(), String> {
     Ok(())
 }
 
-fn derive(password: &str) -> Result<Vec<ScramCredential>, String> {
+fn derive(
+    password: &str,
+    current: &[ScramCredential],
+    salts: Salts,
+) -> Result<Vec<ScramCredential>, String> {
     check_length(password)?;
-    let derive = |hash| password::derive(hash, password.as_bytes(), &random_id(), ITERATIONS);
+    let password = password.as_bytes();
+    let derive = |hash| match current.iter().find(|stored| stored.mechanism == hash) {
+        Some(stored) if salts == Salts::Current => {
+            password::derive(hash, password, &stored.salt, stored.iterations)
+        }
+        Some(stored) if password::verify(stored, password) => stored.clone(),
+        _ => password::derive(hash, password, &random_id(), ITERATIONS),
+    };
     Ok(HASHES.map(derive).to_vec())
 }

@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use corelog_api::users::{ChangeUserRequest, CreateUserRequest, PermissionQuery, Role, User};
+use corelog_api::users::{
+    ChangeUserRequest, CreateUserRequest, OldPassword, PermissionQuery, Role, User,
+};
 use corelog_api::{Field, Verbatim, operations};
 use corelog_cli::shell;
 use serde_json::json;
@@ -27,7 +29,7 @@ pub enum UserCommand {
     Describe(NameArguments),
     /// Change the role or the password of a user.
     #[command(alias = "update")]
-    Alter(ChangeArguments),
+    Alter(AlterArguments),
     /// Delete a user and its ACLs, and close its connections.
     #[command(visible_alias = "rm")]
     Delete(NameArguments),
@@ -39,6 +41,19 @@ pub struct CreateArguments {
     /// The user's tenant. Defaults to your own.
     #[arg(long)]
     tenant: Option<String>,
+    #[command(flatten)]
+    change: ChangeArguments,
+}
+
+/// Arguments of `alter`.
+#[derive(Args, Debug)]
+pub struct AlterArguments {
+    /// Let the current password log in beside the new one, until you run --drop-old-password. It replaces any password that was kept before.
+    #[arg(long, conflicts_with_all = ["no_password", "drop_old_password"])]
+    keep_old_password: bool,
+    /// Revoke the password that --keep-old-password has kept.
+    #[arg(long)]
+    drop_old_password: bool,
     #[command(flatten)]
     change: ChangeArguments,
 }
@@ -263,9 +278,16 @@ fn create(
     })
 }
 
-fn alter(change: &ChangeArguments, output: &Output) -> Result<(), Failure> {
+fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure> {
+    let change = &arguments.change;
     let NameArguments { user, connection } = &change.name;
     let NewLogin { password, profile } = change.prepare_login()?;
+    if arguments.keep_old_password && password.is_absent() {
+        return Err(Failure::usage(
+            "--keep-old-password needs a new password; pass --password-stdin or --write-profile",
+        ));
+    }
+    let keep = arguments.keep_old_password.then_some(OldPassword::Keep);
     let request = ChangeUserRequest {
         role: change.role(),
         password: if change.no_password {
@@ -273,10 +295,11 @@ fn alter(change: &ChangeArguments, output: &Output) -> Result<(), Failure> {
         } else {
             password
         },
+        old_password: keep.or(arguments.drop_old_password.then_some(OldPassword::Drop)),
     };
     if request == ChangeUserRequest::default() {
         return Err(Failure::usage(
-            "pass --role, --password-stdin, --write-profile or --no-password",
+            "pass --role, --password-stdin, --write-profile, --no-password or --drop-old-password",
         ));
     }
     connection
@@ -290,11 +313,19 @@ fn alter(change: &ChangeArguments, output: &Output) -> Result<(), Failure> {
 
 fn table(users: &[Verbatim<User>]) -> Table {
     let rows = users.iter().map(|user| {
+        let old_password = if user.has_old_password {
+            " (old password kept)"
+        } else {
+            ""
+        };
         [
             cell(&user.name),
             cell(&user.tenant),
             cell(&user.role),
-            cell(comma_separated(&user.mechanisms)),
+            cell(format!(
+                "{}{old_password}",
+                comma_separated(&user.mechanisms)
+            )),
         ]
     });
     Table::new(["NAME", "TENANT", "ROLE", "MECHANISMS"], rows)

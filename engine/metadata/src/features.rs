@@ -25,8 +25,11 @@ impl FeatureLevel {
     /// The level of version 0.1.0, and of an empty image.
     pub const INITIAL: Self = Self(1);
 
-    /// The level of version 0.2.0.
+    /// The first level of version 0.2.0.
     pub const V0_2: Self = Self(3);
+
+    /// The level of version 0.2.0. It adds old passwords, and user names such as URIs and distinguished names.
+    pub const V0_2_USERS: Self = Self(5);
 
     /// Stands for the level of a later version in tests of upgrades. It adds only the topic [`TEST_LEVEL_TOPIC`].
     pub const TEST: Self = Self(FeatureRange::SUPPORTED.max.0 + 1);
@@ -59,7 +62,7 @@ impl FeatureRange {
     /// The range of this build.
     pub const SUPPORTED: Self = Self {
         min: FeatureLevel::INITIAL,
-        max: FeatureLevel::V0_2,
+        max: FeatureLevel::V0_2_USERS,
     };
 
     /// The levels that this build can decode. A broker announces them only if a test lets it act as a later version.

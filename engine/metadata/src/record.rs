@@ -713,6 +713,7 @@ impl MetadataRecord {
             Self::TopicRestored(restored) => restored.topic.settings.min_feature_level(),
             Self::TopicChanged { settings, .. } => settings.min_feature_level(),
             Self::SlotsMoved(moved) => moved.settings.min_feature_level(),
+            Self::RegistryChanged { change, .. } => change.min_feature_level(),
             Self::GroupConfigChanged(change)
                 if (change.values.iter())
                     .any(|(name, _)| name == crate::GroupSetting::RetentionWait.name()) =>

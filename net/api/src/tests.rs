@@ -63,7 +63,13 @@ fn request_rejects_unknown_fields_and_values() {
 
 #[test]
 fn request_omits_unset_fields_and_keeps_null() {
-    let encode = |role, password| json!(ChangeUserRequest { role, password });
+    let encode = |role, password| {
+        json!(ChangeUserRequest {
+            role,
+            password,
+            old_password: None
+        })
+    };
     assert_eq!(encode(None, Field::Null), json!({ "password": null }));
     assert_eq!(
         encode(Some(Role::Admin), Field::Absent),

@@ -45,6 +45,15 @@ pub struct CreateUserRequest<'a> {
     pub password: Field<'a>,
 }
 
+/// What happens to the previous password. `keep` lets it log in beside the new one, and `drop` revokes a kept one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum OldPassword {
+    Keep,
+    Drop,
+}
+
 /// The body of `PATCH /v1/users/{user}`.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -53,7 +62,7 @@ pub struct ChangeUserRequest<'a> {
     /// The new role.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<Role>,
-    /// The new password. Null removes the password.
+    /// The new password. Null removes the password, and the current password changes nothing.
     #[serde(
         default,
         borrow,
@@ -62,6 +71,9 @@ pub struct ChangeUserRequest<'a> {
     )]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub password: Field<'a>,
+    /// Without this, a new password revokes all earlier ones at once.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub old_password: Option<OldPassword>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -73,6 +85,9 @@ pub struct User {
     pub role: Open<Role>,
     /// The SCRAM mechanisms for which the user has a password.
     pub mechanisms: Vec<String>,
+    /// Whether the previous password is kept for a rotation.
+    #[serde(default)]
+    pub has_old_password: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

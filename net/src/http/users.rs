@@ -1,9 +1,9 @@
 //! User operations.
 
 use corelog_api::users as api;
-use corelog_engine::tenant::{Principal, Role, UserDescription};
+use corelog_engine::tenant::{Principal, Role, Rotation, UserDescription};
 
-use super::enums::ToApi;
+use super::enums::{ToApi, ToEngine};
 use super::{HttpResponse, Listed, Page};
 
 pub use corelog_api::users::{ChangeUserRequest, CreateUserRequest, PermissionQuery, Permissions};
@@ -18,6 +18,18 @@ fn user_view(user: UserDescription) -> api::User {
             .iter()
             .map(|(mechanism, _)| mechanism.name().to_owned())
             .collect(),
+        has_old_password: user.has_old_password,
+    }
+}
+
+impl ToEngine for api::OldPassword {
+    type Engine = Rotation;
+
+    fn to_engine(self) -> Rotation {
+        match self {
+            Self::Keep => Rotation::KeepOld,
+            Self::Drop => Rotation::DropOld,
+        }
     }
 }
 

@@ -210,8 +210,8 @@ impl Demo {
             password: Field::Absent,
         }))?;
         let password = ChangeUserRequest {
-            role: None,
             password: self.password.as_str().into(),
+            ..ChangeUserRequest::default()
         };
         self.call(&operations::change_user("demo-shop", &password))?;
         self.send(&self.shop, &create_topic("demo-clicks", 4, "none"))

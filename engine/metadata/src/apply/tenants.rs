@@ -1,6 +1,7 @@
 //! Applies registry changes, and checks the rules that involve both tenants and topics.
 
 use alloc::format;
+use alloc::string::ToString;
 use alloc::vec::Vec;
 
 use corelog_base::ids::TenantId;
@@ -34,6 +35,10 @@ impl Image {
         change: &RegistryChange,
     ) -> Result<(), DetailedRejection> {
         self.registry.check(author, change)?;
+        self.require_feature_level(change.min_feature_level())
+            .map_err(|error| {
+                DetailedRejection::new(Rejection::UnsupportedVersion, error.to_string())
+            })?;
         if let Some(pool) = change.tenant_patch().and_then(|patch| patch.pool.as_ref())
             && !pool.is_empty()
             && self.brokers().all(|(_, broker)| {

@@ -54,7 +54,7 @@ impl<'a> Authorizer<'a> {
             }
             Some(version) => {
                 let user = registry.user(&principal.name)?;
-                (user.version == version && user.tenant == tenant.id).then_some(user.role)
+                (user.accepts(version) && user.tenant == tenant.id).then_some(user.role)
             }
         });
         Self {

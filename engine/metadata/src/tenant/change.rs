@@ -8,12 +8,16 @@ use corelog_base::encoding::bounded;
 use corelog_base::ids::{CredentialVersion, TenantId};
 use minicbor::{Decode, Encode};
 
-use super::limits::{ACLS_PER_CHANGE_MAX, ACLS_PER_TENANT_MAX, NAME_BYTES_MAX};
-use super::quota::change_quotas;
-use super::{
-    Acl, DecoyKey, Principal, Priority, QuotaChanges, QuotaScope, Role, ScramCredential,
-    ScramMechanism, Tenant, User,
+use super::limits::{
+    ACLS_PER_CHANGE_MAX, ACLS_PER_TENANT_MAX, NAME_BYTES_MAX, USER_NAME_BYTES_MAX,
 };
+use super::quota::change_quotas;
+use super::validation::is_simple_user_name;
+use super::{
+    Acl, DecoyKey, OldPassword, Principal, Priority, QuotaChanges, QuotaScope, Role,
+    ScramCredential, ScramMechanism, Tenant, User,
+};
+use crate::FeatureLevel;
 
 /// The user that [`RegistryChange::CreateInitialOperator`] creates.
 pub const INITIAL_OPERATOR: &str = "admin";
@@ -47,7 +51,7 @@ pub enum RegistryChange {
     /// Creates a user.
     #[n(3)]
     CreateUser {
-        #[cbor(n(0), decode_with = "bounded::<NAME_BYTES_MAX, _, _>")]
+        #[cbor(n(0), decode_with = "bounded::<USER_NAME_BYTES_MAX, _, _>")]
         name: String,
         #[n(1)]
         tenant: TenantId,
@@ -61,7 +65,7 @@ pub enum RegistryChange {
     /// Changes the role or credentials of a user, who must belong to `tenant`.
     #[n(4)]
     AlterUser {
-        #[cbor(n(0), decode_with = "bounded::<NAME_BYTES_MAX, _, _>")]
+        #[cbor(n(0), decode_with = "bounded::<USER_NAME_BYTES_MAX, _, _>")]
         name: String,
         #[n(1)]
         tenant: TenantId,
@@ -71,7 +75,7 @@ pub enum RegistryChange {
     /// Deletes a user of `tenant` and the ACLs that name it.
     #[n(5)]
     DeleteUser {
-        #[cbor(n(0), decode_with = "bounded::<NAME_BYTES_MAX, _, _>")]
+        #[cbor(n(0), decode_with = "bounded::<USER_NAME_BYTES_MAX, _, _>")]
         name: String,
         #[n(1)]
         tenant: TenantId,
@@ -128,6 +132,24 @@ impl RegistryChange {
             _ => &[],
         }
     }
+
+    /// The lowest level at which every broker can apply the change. Changes that only refer to an
+    /// existing user or ACL need no check, because its creation had one.
+    pub fn min_feature_level(&self) -> FeatureLevel {
+        let is_initial = match self {
+            Self::CreateUser { name, .. } => is_simple_user_name(name),
+            Self::CreateAcls { acls, .. } => {
+                (acls.iter()).all(|acl| acl.user == "*" || is_simple_user_name(&acl.user))
+            }
+            Self::AlterUser { patch, .. } => patch.rotation.is_none(),
+            _ => true,
+        };
+        if is_initial {
+            FeatureLevel::INITIAL
+        } else {
+            FeatureLevel::V0_2_USERS
+        }
+    }
 }
 
 /// The user who requested a change. The user's rights are checked again when the change is applied,
@@ -135,7 +157,7 @@ impl RegistryChange {
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct Author {
     /// The user's name.
-    #[cbor(n(0), decode_with = "bounded::<NAME_BYTES_MAX, _, _>")]
+    #[cbor(n(0), decode_with = "bounded::<USER_NAME_BYTES_MAX, _, _>")]
     pub name: String,
     /// The version of the credentials with which the user authenticated.
     #[n(1)]
@@ -184,6 +206,18 @@ impl TenantPatch {
     }
 }
 
+/// A step in the rotation of a password.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum Rotation {
+    /// If the patch replaces credentials, the user's current password becomes its [`OldPassword`].
+    #[n(0)]
+    KeepOld,
+    /// Revokes the user's [`OldPassword`], if it has one.
+    #[n(1)]
+    DropOld,
+}
+
 /// Changes to a user. A mechanism may appear only once in the two lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct UserPatch {
@@ -196,6 +230,9 @@ pub struct UserPatch {
     /// Credentials to delete, which must exist (KIP-554).
     #[cbor(n(2), decode_with = "bounded::<2, _, _>")]
     pub delete_credentials: Vec<ScramMechanism>,
+    /// Without this, replacing or deleting a credential also revokes the old password.
+    #[n(3)]
+    pub rotation: Option<Rotation>,
 }
 
 impl UserPatch {
@@ -210,6 +247,13 @@ impl UserPatch {
         patched.credentials.retain(is_kept);
         if patched.credentials.len() < user.credentials.len() {
             patched.version = next_version;
+            patched.old_password =
+                (self.rotation == Some(Rotation::KeepOld)).then(|| OldPassword {
+                    version: user.version,
+                    credentials: user.credentials.clone(),
+                });
+        } else if self.rotation == Some(Rotation::DropOld) {
+            patched.old_password = None;
         }
         patched.credentials.extend_from_slice(&self.set_credentials);
         patched

@@ -1,10 +1,13 @@
 //! Limits of the registry. They are checked when a record is applied, so changing one requires a new
-//! feature level. Together they keep the registry below 200 MB in a snapshot.
+//! feature level. Together they keep the registry below 300 MB in a snapshot.
 
 use core::ops::RangeInclusive;
 
-/// Longest name of a tenant, user or pool, in bytes.
+/// Longest name of a tenant or pool, in bytes.
 pub const NAME_BYTES_MAX: usize = 128;
+
+/// Longest name of a user, in bytes. OpenID Connect has the same limit for the subject of a token.
+pub const USER_NAME_BYTES_MAX: usize = 255;
 
 /// Maximum tenants per cluster, including `default`.
 pub const TENANTS_MAX: usize = 10_000;

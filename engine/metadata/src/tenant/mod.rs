@@ -21,11 +21,15 @@ pub use self::action::{
 };
 pub use self::authorizer::operation_bits;
 pub use self::authorizer::{AccessPolicy, Authorizer};
-pub use self::change::{Author, INITIAL_OPERATOR, RegistryChange, TenantPatch, UserPatch};
+pub use self::change::{
+    Author, INITIAL_OPERATOR, RegistryChange, Rotation, TenantPatch, UserPatch,
+};
 pub use self::quota::{QuotaChanges, QuotaScope, Quotas};
 pub use self::registry::{Priority, Registry, Tenant};
-pub use self::user::{DecoyKey, Principal, ScramCredential, ScramMechanism, User, UserDescription};
-pub use self::validation::check_name;
+pub use self::user::{
+    DecoyKey, OldPassword, Principal, ScramCredential, ScramMechanism, User, UserDescription,
+};
+pub use self::validation::{check_name, check_user_name};
 
 /// The tenant of operators and of clients without credentials. It always exists.
 pub const DEFAULT_TENANT: &str = "default";

@@ -9,6 +9,7 @@
 //! 4. Once an operator exists, one always does. The same holds for an operator with a password.
 //! 5. A change is applied only while its author has the right to make it.
 //! 6. The quotas of a tenant are those of the rule for [`QuotaScope::Tenants`], overridden by its own.
+//! 7. An old password has the salts and iteration counts of the user's current one.
 
 mod preconditions;
 mod updates;
@@ -218,6 +219,7 @@ impl Registry {
                 .iter()
                 .map(|credential| (credential.mechanism, credential.iterations))
                 .collect(),
+            has_old_password: user.old_password.is_some(),
         }
     }
 
@@ -240,6 +242,6 @@ impl Registry {
     /// The principal's current role, or `None` if it is anonymous or its credentials were revoked.
     pub fn role(&self, principal: &Principal) -> Option<Role> {
         let user = self.user(&principal.name)?;
-        (Some(user.version) == principal.version).then_some(user.role)
+        user.accepts(principal.version?).then_some(user.role)
     }
 }

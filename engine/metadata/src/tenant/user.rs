@@ -90,6 +90,49 @@ pub struct User {
     /// Otherwise the admin of any tenant could take an unused name, and receive the records of its client.
     #[n(4)]
     pub allows_external_login: bool,
+    /// The previous password, while it is kept for a rotation.
+    #[n(5)]
+    pub old_password: Option<OldPassword>,
+}
+
+impl User {
+    /// The credential of the current password for `mechanism`.
+    pub fn credential(&self, mechanism: ScramMechanism) -> Option<&ScramCredential> {
+        let mut credentials = self.credentials.iter();
+        credentials.find(|credential| credential.mechanism == mechanism)
+    }
+
+    /// The credentials that log in with `mechanism`, each with its version. The current one is first.
+    pub fn accepted_credentials(
+        &self,
+        mechanism: ScramMechanism,
+    ) -> impl Iterator<Item = (&ScramCredential, CredentialVersion)> {
+        let old = self.old_password.iter();
+        core::iter::once((&self.credentials, self.version))
+            .chain(old.map(|old| (&old.credentials, old.version)))
+            .flat_map(|(credentials, version)| credentials.iter().map(move |one| (one, version)))
+            .filter(move |(credential, _)| credential.mechanism == mechanism)
+    }
+
+    /// Whether a session that began at `version` is still valid.
+    pub fn accepts(&self, version: CredentialVersion) -> bool {
+        version == self.version
+            || (self.old_password.as_ref()).is_some_and(|old| old.version == version)
+    }
+}
+
+/// A replaced password that still logs in, and whose sessions continue.
+///
+/// A SCRAM server sends the salt before it learns which password the client has. Each of these credentials
+/// therefore has the salt and the iteration count of the user's current one for the same mechanism.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct OldPassword {
+    /// The version that the user had with this password.
+    #[n(0)]
+    pub version: CredentialVersion,
+    /// At most one per mechanism.
+    #[cbor(n(1), decode_with = "bounded::<2, _, _>")]
+    pub credentials: Vec<ScramCredential>,
 }
 
 /// A user without its secrets.
@@ -103,6 +146,8 @@ pub struct UserDescription {
     pub role: Role,
     /// The mechanism and iteration count of each credential.
     pub credentials: Vec<(ScramMechanism, u32)>,
+    /// Whether the previous password is kept.
+    pub has_old_password: bool,
 }
 
 /// The identity on whose behalf a request is made.

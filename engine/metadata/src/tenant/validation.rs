@@ -13,7 +13,9 @@ use corelog_base::rejection::{DetailedRejection, Rejection};
 
 use super::limits::*;
 use super::quota::validate_quotas;
-use super::{Acl, INITIAL_OPERATOR, ResourceType, Role, ScramCredential, ScramMechanism, Tenant};
+use super::{
+    Acl, INITIAL_OPERATOR, ResourceType, Role, ScramCredential, ScramMechanism, Tenant, User,
+};
 
 pub(super) fn invalid(detail: String) -> DetailedRejection {
     DetailedRejection::new(Rejection::InvalidRequest, detail)
@@ -88,11 +90,34 @@ pub(super) fn check_user(
             "user {name} cannot have the role {role}: {role}s belong to the tenant default"
         )));
     }
+    // HTTP Basic ends the user name at the first colon (RFC 7617).
+    if name.contains(':') && !credentials.is_empty() {
+        return Err(unacceptable(format!(
+            "user {name} cannot have a password, because its name contains a colon; log in with a token or a client \
+             certificate, or choose another name"
+        )));
+    }
     check_distinct(credentials.iter().map(|credential| credential.mechanism))?;
     credentials
         .iter()
         .try_for_each(check_credential)
         .map_err(unacceptable)
+}
+
+/// Establishes invariant 7 of the registry.
+pub(super) fn check_old_password(name: &str, user: &User) -> Result<(), DetailedRejection> {
+    for old in user.old_password.iter().flat_map(|old| &old.credentials) {
+        check_credential(old).map_err(unacceptable)?;
+        let current = user.credential(old.mechanism);
+        if current.is_none_or(|new| new.salt != old.salt || new.iterations != old.iterations) {
+            return Err(unacceptable(format!(
+                "user {name} can keep its old password only with a new {} credential of the same salt and iteration \
+                 count; set the password again",
+                old.mechanism.name()
+            )));
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn check_distinct(
@@ -119,14 +144,41 @@ fn check_credential(credential: &ScramCredential) -> Result<(), String> {
     Ok(())
 }
 
-/// The additional characters occur in the subjects of tokens. HTTP Basic cannot encode a colon.
-fn check_user_name(name: &str) -> Result<(), String> {
-    if name.eq_ignore_ascii_case("anonymous") {
+/// Whether every feature level accepts the characters and the length of a user name.
+pub(super) fn is_simple_user_name(name: &str) -> bool {
+    check_name("user", name, "._-@+|=").is_ok()
+}
+
+/// A user has the name that an issuer of tokens or certificates has chosen, so few names are refused.
+///
+/// # Errors
+/// The rule that the name violates.
+pub fn check_user_name(name: &str) -> Result<(), String> {
+    // These characters are invisible or reorder text, so a log would show the name of another user.
+    let is_hidden = |c: char| {
+        c.is_control()
+            || matches!(c, '\u{a0}' | '\u{ad}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202f}' | '\u{2060}'..='\u{206f}' | '\u{feff}')
+    };
+    let rule: &str = if name.eq_ignore_ascii_case("anonymous") {
         return Err(format!(
             "user name {name} is reserved for clients without credentials"
         ));
-    }
-    check_name("user", name, "._-@+|=")
+    } else if !(1..=USER_NAME_BYTES_MAX).contains(&name.len()) {
+        &format!("use 1 to {USER_NAME_BYTES_MAX} bytes")
+    } else if name.contains(is_hidden) || name.starts_with(' ') || name.ends_with(' ') {
+        "remove invisible characters, and spaces at its start and end"
+    } else if name.starts_with(['.', '-']) {
+        "do not start with . or -"
+    // An ACL with one of the next two would match nobody, which goes unnoticed if it denies.
+    } else if name.starts_with("User:") {
+        "omit Kafka's prefix User:"
+    } else if name.ends_with('*') {
+        "do not end with *, because user names are not patterns"
+    } else {
+        return Ok(());
+    };
+    let shown = &name[..name.floor_char_boundary(USER_NAME_BYTES_MAX)];
+    Err(format!("invalid user name {shown:?}: {rule}"))
 }
 
 /// The first character is restricted so that a name is neither a relative URL path nor a flag.

@@ -16,7 +16,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::share::{ERROR_BYTES_MAX, LISTED_ERROR_BYTES_MAX, LISTED_KEY_BYTES_MAX};
 use corelog_engine::tenant::Quota;
 use corelog_engine::tenant::limits::{
-    ACL_FILTERS_MAX, ACLS_PER_CHANGE_MAX, NAME_BYTES_MAX, WEIGHTS,
+    ACL_FILTERS_MAX, ACLS_PER_CHANGE_MAX, NAME_BYTES_MAX, USER_NAME_BYTES_MAX, WEIGHTS,
 };
 use corelog_engine::transaction::TIMEOUT_MS_MAX;
 use serde_json::{Map, Value, json};
@@ -47,8 +47,8 @@ fn definition(name: &str) -> Value {
             NAME_BYTES_MAX - 1
         )),
         "UserName" => pattern(&format!(
-            "^[a-zA-Z0-9_@+|=][a-zA-Z0-9._@+|=-]{{0,{}}}$",
-            NAME_BYTES_MAX - 1
+            r"^[^\x00-\x20.-][^\x00-\x1f]{{0,{}}}$",
+            USER_NAME_BYTES_MAX - 1
         )),
         "Weight" => integer(*WEIGHTS.start(), *WEIGHTS.end()),
         "Quotas" => quotas(|limit| limit),

@@ -9,7 +9,9 @@ use corelog_base::rejection::{DetailedRejection, Rejection};
 use super::Registry;
 use crate::tenant::acl_search::find_too_deep;
 use crate::tenant::limits::*;
-use crate::tenant::validation::{check_distinct, check_range, check_user, invalid};
+use crate::tenant::validation::{
+    check_distinct, check_old_password, check_range, check_user, invalid,
+};
 use crate::tenant::{
     Acl, AclOperation, Author, INITIAL_OPERATOR, Permission, RegistryChange, ResourceType, Role,
     ScramCredential, Tenant, TenantPatch, User, UserPatch,
@@ -40,7 +42,7 @@ impl Registry {
     ) -> Result<&User, DetailedRejection> {
         let is_visible = |user: &&User| tenant.is_none_or(|id| id == user.tenant);
         self.user(name).filter(is_visible).ok_or_else(|| {
-            let detail = format!("user {name:.128} does not exist");
+            let detail = format!("user {name:.255} does not exist");
             DetailedRejection::new(Rejection::UnknownUser, detail)
         })
     }
@@ -111,7 +113,7 @@ impl Registry {
     /// use the authorizer, because its result must be the same in every build.
     fn is_permitted(&self, author: &Author, change: &RegistryChange) -> bool {
         let current = self.user(&author.name);
-        let Some(user) = current.filter(|user| user.version == author.version) else {
+        let Some(user) = current.filter(|user| user.accepts(author.version)) else {
             return false;
         };
         let administers = |tenant: &TenantId| user.role == Role::Admin && *tenant == user.tenant;
@@ -210,6 +212,7 @@ impl Registry {
         }
         let patched = patch.applied_to(user, user.version);
         check_user(name, patched.tenant, patched.role, &patched.credentials)?;
+        check_old_password(name, &patched)?;
         self.check_operators(name, user, Some(&patched))
     }
 

@@ -7,7 +7,7 @@ use corelog_base::ids::TenantId;
 
 use super::Registry;
 use crate::tenant::limits::ACLS_MAX;
-use crate::tenant::validation::check_range;
+use crate::tenant::validation::{check_old_password, check_range};
 use crate::tenant::{
     Acl, DEFAULT_TENANT, INITIAL_OPERATOR, QuotaScope, RegistryChange, Role, ScramCredential,
     Tenant, User,
@@ -140,6 +140,7 @@ impl Registry {
         for (name, user) in core::mem::take(&mut self.users) {
             self.check_new_user(&name, user.tenant, user.role, &user.credentials)
                 .map_err(|error| error.detail)?;
+            check_old_password(&name, &user).map_err(|error| error.detail)?;
             check_range(
                 "credential version",
                 user.version.0,
@@ -169,6 +170,7 @@ impl Registry {
             version: self.last_version,
             credentials: credentials.into(),
             allows_external_login,
+            old_password: None,
         };
         self.insert_user(name.into(), user);
         tenant

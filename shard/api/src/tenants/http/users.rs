@@ -1,6 +1,8 @@
 //! `/v1/users` and `/v1/whoami`.
 
-use corelog_engine::tenant::{Action, GroupAccess, Role, TenantAccess, TopicAccess, UserPatch};
+use corelog_engine::tenant::{
+    Action, GroupAccess, Role, Rotation, TenantAccess, TopicAccess, UserPatch,
+};
 use corelog_net::http::users::{
     ChangeUserRequest, CreateUserRequest, PermissionQuery, Permissions, list_users_response,
     user_response, whoami_response,
@@ -81,7 +83,12 @@ pub(crate) async fn create_user(context: &mut RequestContext) -> Result<HttpResp
     let service = &context.service;
     let name = &requested.name;
     let credentials = match &requested.password {
-        Field::Text(password) => service.users().hash_password(name, &password.0).await?,
+        Field::Text(password) => {
+            service
+                .users()
+                .hash_password(name, &password.0, None)
+                .await?
+        }
         Field::Absent | Field::Null => Vec::new(),
     };
     let role = requested.role.map_or(Role::User, ToEngine::to_engine);
@@ -108,10 +115,18 @@ pub(crate) async fn change_user(
     let service = &context.service;
     let mut patch = UserPatch {
         role: requested.role.map(ToEngine::to_engine),
+        rotation: requested.old_password.map(ToEngine::to_engine),
         ..UserPatch::default()
     };
     if let Field::Text(password) = &requested.password {
-        patch.set_credentials = service.users().hash_password(user, &password.0).await?;
+        let users = service.users();
+        patch.set_credentials = users
+            .hash_password(user, &password.0, patch.rotation)
+            .await?;
+    } else if patch.rotation == Some(Rotation::KeepOld) {
+        return Err(Problem::invalid(
+            "old_password can be keep only together with a new password",
+        ));
     }
     match requested.password {
         Field::Null => service.users().delete_password(user, patch.role).await?,

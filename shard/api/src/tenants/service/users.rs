@@ -3,10 +3,11 @@
 use corelog_engine::ids::TenantId;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{
-    Action, RegistryChange, Role, ScramCredential, TenantAccess, User, UserDescription, UserPatch,
+    Action, RegistryChange, Role, Rotation, ScramCredential, TenantAccess, User, UserDescription,
+    UserPatch,
 };
 
-use crate::password_hashing::hash_password;
+use crate::password_hashing::{Salts, hash_password};
 use crate::service::Service;
 
 /// The variants of a change to a user that depend on the user's current state.
@@ -72,14 +73,25 @@ impl Users<'_> {
         })
     }
 
-    /// Hashes a new password for the named user, if the principal may set it.
+    /// Hashes a password for the named user, if the principal may set it. The user's current password
+    /// yields its current credentials, with which [`Self::alter`] changes nothing.
     pub async fn hash_password(
         self,
         name: &str,
         password: &str,
+        rotation: Option<Rotation>,
     ) -> Result<Vec<ScramCredential>, DetailedRejection> {
         self.authorize_patch(name, None)?;
-        hash_password(password.into()).await
+        let current = self.service.with_registry(|registry| {
+            let user = registry.require_user(name, self.user_scope());
+            user.map(|user| user.credentials.clone())
+                .unwrap_or_default()
+        });
+        let salts = match rotation {
+            Some(Rotation::KeepOld) => Salts::Current,
+            Some(Rotation::DropOld) | None => Salts::New,
+        };
+        hash_password(password.into(), current, salts).await
     }
 
     /// Creates a user in `tenant`, or in the principal's tenant. Only an operator may omit the credentials.
@@ -94,12 +106,12 @@ impl Users<'_> {
             .service
             .authorize_tenant(TenantAccess::AlterUsers, tenant)?;
         self.authorize_user_change(name, Some(role))?;
-        let resource = format!("user {name:.128} tenant={tenant:.128}")
+        let resource = format!("user {name:.255} tenant={tenant:.128}")
             + &format!(" role={role:?}").to_lowercase();
         let allows_external_login = self.service.is_operator();
         if credentials.is_empty() && !allows_external_login {
             let detail = format!(
-                "user {name:.128} needs a password, because a token or a client certificate can log in only as a user \
+                "user {name:.255} needs a password, because a token or a client certificate can log in only as a user \
                  that an operator has created; set a password, or ask an operator to create the user"
             );
             return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
@@ -120,12 +132,13 @@ impl Users<'_> {
             .map(drop)
     }
 
-    /// Changes a user's role or credentials. Replacing or deleting a credential ends the user's sessions.
+    /// Changes a user's role or credentials. Replacing or deleting a credential ends the user's sessions, unless
+    /// the patch keeps the old password. A credential that the user has already is not replaced.
     pub async fn alter(self, name: &str, patch: UserPatch) -> Result<(), DetailedRejection> {
         self.patch_user(name, patch, PatchMode::Plain).await
     }
 
-    /// Like [`Self::alter`], but creates an unknown user in the principal's tenant (KIP-554).
+    /// Like [`Self::alter`], but always replaces, and creates an unknown user in the principal's tenant (KIP-554).
     pub async fn upsert(self, name: &str, patch: UserPatch) -> Result<(), DetailedRejection> {
         self.patch_user(name, patch, PatchMode::CreateIfMissing)
             .await
@@ -148,7 +161,7 @@ impl Users<'_> {
     /// Deletes a user and its ACLs.
     pub async fn delete(self, name: &str) -> Result<(), DetailedRejection> {
         self.authorize_user_change(name, None)?;
-        let resource = format!("user {name:.128}");
+        let resource = format!("user {name:.255}");
         let name = name.to_owned();
         let scope = self.user_scope();
         let committed = self.service.change_registry(false, move |registry| {
@@ -181,6 +194,15 @@ impl Users<'_> {
             let mut patch = patch.clone();
             match registry.require_user(&name, scope) {
                 Ok(user) => {
+                    if mode == PatchMode::Plain {
+                        patch
+                            .set_credentials
+                            .retain(|new| !user.credentials.contains(new));
+                    }
+                    // Dropping nothing also works before the feature level that has old passwords.
+                    patch
+                        .rotation
+                        .take_if(|step| *step == Rotation::DropOld && user.old_password.is_none());
                     if mode == PatchMode::DeleteAllCredentials {
                         patch.delete_credentials = user
                             .credentials
@@ -249,7 +271,7 @@ impl Users<'_> {
 
 /// The user and its changes without secrets, for the audit log.
 fn describe_patch(name: &str, patch: &UserPatch, mode: PatchMode) -> String {
-    let mut text = format!("user {name:.128}");
+    let mut text = format!("user {name:.255}");
     text.extend(
         patch
             .role
@@ -267,6 +289,10 @@ fn describe_patch(name: &str, patch: &UserPatch, mode: PatchMode) -> String {
             .iter()
             .map(|mechanism| format!(" delete={}", mechanism.name())),
     );
+    text.extend(patch.rotation.map(|step| match step {
+        Rotation::KeepOld => " old_password=keep",
+        Rotation::DropOld => " old_password=drop",
+    }));
     text.extend((mode == PatchMode::DeleteAllCredentials).then_some(" delete=all"));
     text
 }
