@@ -124,6 +124,7 @@ fn definition() -> clap::Command {
 }
 
 fn main() -> ExitCode {
+    corelog_runtime::dns::avoid_nss_modules();
     let arguments = invocation::arguments();
     if arguments.first().is_some_and(|name| name == guard::PROGRAM) {
         return guard::main();

@@ -111,6 +111,21 @@ def check_contents(root):
     assert filecmp.cmp(artifact(LICENSES), f"{root}/usr/share/doc/corelog/{LICENSES}", shallow=False), root
 
 
+def check_name_lookups():
+    """The static binaries must find hosts without the modules of nsswitch.conf. This one kills a process that loads it."""
+    trap = "__attribute__((constructor)) static void trap(void) { __builtin_trap(); }"
+    run("cc", "-shared", "-nostdlib", "-xc", "-", "-o", "libnss_trap.so.2", input=trap)
+    Path("nsswitch.conf").write_text("".join(f"{database}: trap files\n" for database in ("hosts", "services", "passwd", "group")))
+    script = 'mount --bind nsswitch.conf /etc/nsswitch.conf; mount --bind /dev/null /etc/resolv.conf; exec "$@"'
+    for command in (["./corelog", "topic", "list"], ["./corelog-bench", "bench", "publish"]):
+        for host, expected in (("localhost", "refused"), ("unknown.invalid", "lookup")):
+            # Without HOME, a program may look for its user.
+            variables = ["env", "-u", "HOME", f"LD_LIBRARY_PATH={Path.cwd()}", f"CORELOG_BOOTSTRAP={host}:1"]
+            isolated = ["unshare", "--mount", "sh", "-ec", script, "sh", *variables, *command]
+            result = subprocess.run(isolated, capture_output=True, text=True, timeout=TIMEOUT_S)
+            assert result.returncode > 0 and expected in result.stderr, (command, host, result.returncode, result.stderr)
+
+
 def check_image(host):
     buildah = ["buildah", f"--root={Path.cwd()}/images", "--runroot=/run/images", "--storage-driver=vfs"]
     # The default limits of buildah can exceed the hard limits of this process.
@@ -148,6 +163,7 @@ def test():
         os.environ.pop(name, None)
     check_documents()
     run("tar", "--extract", "--strip-components=1", "--file", artifact("*.tar.gz"))
+    check_name_lookups()
     run("dpkg-deb", "--extract", artifact("*.deb"), "unpacked")
     check_contents("unpacked")
     assert Path("unpacked/usr/share/man/man1/corelog-bench-publish.1.gz").exists()

@@ -22,6 +22,42 @@ thread_local! {
     static WAITERS: RefCell<HashMap<String, Vec<LocalReply<LookupResult>>>> = RefCell::default();
 }
 
+/// Keeps a statically linked program from loading the modules that `/etc/nsswitch.conf` names. They need the host's C library,
+/// and crash beside the program's own. Lookups then use the files in `/etc` and DNS, which are built into glibc 2.34 and later.
+///
+/// Call it first in `main`: it is not thread-safe.
+#[allow(unsafe_code)]
+pub fn avoid_nss_modules() {
+    #[cfg(target_env = "gnu")]
+    {
+        use std::ffi::{c_char, c_int};
+
+        unsafe extern "C" {
+            /// Declared in `<nss.h>`. It also stops glibc from reloading `/etc/nsswitch.conf`.
+            fn __nss_configure_lookup(database: *const c_char, services: *const c_char) -> c_int;
+        }
+
+        // SAFETY: the call only reads the auxiliary vector.
+        let has_dynamic_linker = unsafe { libc::getauxval(libc::AT_BASE) } != 0;
+        if has_dynamic_linker {
+            return;
+        }
+        for (database, services) in [
+            (c"hosts", c"files dns"),
+            (c"networks", c"files"),
+            (c"protocols", c"files"),
+            (c"services", c"files"),
+            (c"passwd", c"files"),
+            (c"group", c"files"),
+            (c"initgroups", c"files"),
+        ] {
+            // SAFETY: both strings end with NUL, and are static.
+            let result = unsafe { __nss_configure_lookup(database.as_ptr(), services.as_ptr()) };
+            assert_eq!(result, 0, "glibc knows the database {database:?}");
+        }
+    }
+}
+
 /// Returns all addresses of a host, in the resolver's order.
 ///
 /// # Errors

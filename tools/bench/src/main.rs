@@ -47,6 +47,7 @@ fn definition() -> clap::Command {
 }
 
 fn main() -> ExitCode {
+    corelog_runtime::dns::avoid_nss_modules();
     let (command_line, _) =
         invocation::parse::<CommandLine>(definition(), &invocation::arguments());
     let output = Output::new(command_line.format);
