@@ -2,15 +2,14 @@
 
 use std::ops::Range;
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::azure::MicrosoftAzureBuilder;
-use object_store::gcp::GoogleCloudStorageBuilder;
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::signer::Url;
@@ -18,8 +17,10 @@ use object_store::{
     BackoffConfig, ClientOptions, GetOptions, GetResult, ObjectStore, ObjectStoreExt, RetryConfig,
 };
 
+use crate::connector::Connector;
+use crate::environment::{self, Configuration};
 use crate::listing::Page;
-use crate::options::{Entries, is_secret};
+use crate::options::{Entries, is_secret, is_true};
 use crate::presigning::Presigner;
 use crate::{Error, ObjectInfo, StoreOptions};
 
@@ -53,14 +54,7 @@ impl Client {
             .map_err(|error| Error::Invalid(format!("invalid object_store_url: {error}")))?;
         let segments = [base.as_ref(), options.prefix.trim_matches('/')];
         let segments = segments.iter().filter(|segment| !segment.is_empty());
-        let mut variables = environment(url.scheme());
-        // A session token is valid only with the key that it was issued for.
-        if entries
-            .iter()
-            .any(|(key, _)| key.ends_with("secret_access_key"))
-        {
-            variables.retain(|(key, _)| key != "aws_session_token");
-        }
+        let variables = environment::variables(url.scheme());
         let secrets = variables.iter().chain(entries);
         let secrets = secrets.filter(|(key, value)| is_secret(key) && !value.is_empty());
         let mut client = Self {
@@ -110,34 +104,54 @@ impl Client {
             retry_timeout: options.timeout,
         };
         macro_rules! configure {
-            ($builder:ty) => {{
-                let builder = <$builder>::new()
+            ($builder:ty, $key:ty) => {{
+                let configuration = Configuration::<$key>::new(variables, entries)?;
+                let endpoint = configuration.endpoint().map(str::to_ascii_lowercase);
+                let is_plain = endpoint.map(|endpoint| endpoint.starts_with("http://"));
+                http = http.with_allow_http(is_plain == Some(true));
+                let connector = Connector {
+                    // The emulators of the other providers get their endpoint from elsewhere.
+                    has_https_endpoint: !is_plain.unwrap_or(url.scheme() != "s3"),
+                };
+                let mut builder = <$builder>::new()
                     .with_url(&options.url)
                     .with_client_options(http.clone())
+                    .with_http_connector(connector)
                     .with_retry(retry);
-                let entries = parse_keys(variables, entries)?.into_iter();
-                entries.fold(builder, |builder, (key, value)| {
-                    builder.with_config(key, value)
-                })
+                for (key, value) in &configuration.0 {
+                    builder = builder.with_config(*key, *value);
+                }
+                (builder, configuration, connector)
             }};
         }
         self.objects = match url.scheme() {
-            "gs" => Arc::new(configure!(GoogleCloudStorageBuilder).build()?),
-            "az" => Arc::new(configure!(MicrosoftAzureBuilder).build()?),
+            "gs" => {
+                let (builder, ..) = configure!(GoogleCloudStorageBuilder, GoogleConfigKey);
+                Arc::new(builder.build()?)
+            }
+            "az" => {
+                let (builder, ..) = configure!(MicrosoftAzureBuilder, AzureConfigKey);
+                Arc::new(builder.build()?)
+            }
             _ => {
-                let builder = configure!(AmazonS3Builder);
-                let value = |key: &str| builder.get_config_value(&key.parse().ok()?);
-                self.encryption = value("server_side_encryption").unwrap_or_default();
+                let (builder, configuration, connector) =
+                    configure!(AmazonS3Builder, AmazonS3ConfigKey);
+                let bucket = url.host_str().unwrap_or_default();
+                reject_directory_bucket(bucket, &configuration)?;
+                let encryption = configuration.get("server_side_encryption");
+                self.encryption = String::from(encryption.unwrap_or_default());
                 let s3 = builder.clone().build()?;
-                // A client would need the encryption key to use a URL with `sse-c`.
-                if options.presigned_urls && self.encryption != "sse-c" {
-                    for (key, value) in parse_keys(variables, entries)? {
+                // A client would need the encryption key to use a URL with `sse-c`. A URL expires with its session token,
+                // and the expiry of a configured one is unknown.
+                let can_presign =
+                    self.encryption != "sse-c" && configuration.get("session_token").is_none();
+                if options.presigned_urls && can_presign {
+                    for (key, value) in configuration.0 {
                         if let AmazonS3ConfigKey::Client(key) = key {
                             http = http.with_config(key, value);
                         }
                     }
-                    let bucket = url.host_str().unwrap_or_default();
-                    self.presigner = Some(Presigner::new(s3.clone(), bucket, &http, value)?);
+                    self.presigner = Some(Presigner::new(builder, connector, bucket, &http)?);
                 }
                 Arc::new(s3)
             }
@@ -334,28 +348,22 @@ impl Client {
     }
 }
 
-/// Returns the environment variables of the provider, with lowercase names.
-fn environment(scheme: &str) -> Entries {
-    let prefix = match scheme {
-        "s3" => "AWS_",
-        "gs" => "GOOGLE_",
-        "az" => "AZURE_",
-        _ => return Entries::new(),
+/// Restores and sweeps page through sorted listings. The directory buckets of S3 Express neither sort them nor start after a key.
+fn reject_directory_bucket(
+    bucket: &str,
+    configuration: &Configuration<'_, AmazonS3ConfigKey>,
+) -> object_store::Result<()> {
+    let cause = if bucket.ends_with("--x-s3") || bucket.ends_with("--xa-s3") {
+        "the name of the bucket"
+    } else if configuration.get("s3_express").is_some_and(is_true) {
+        "s3_express or AWS_S3_EXPRESS"
+    } else {
+        return Ok(());
     };
-    let is_relevant = |key: &str| key.starts_with(prefix) || key == "IDENTITY_ENDPOINT";
-    std::env::vars_os()
-        .filter_map(|(key, value)| Some((key.into_string().ok()?, value.into_string().ok()?)))
-        .filter(|(key, _)| is_relevant(key))
-        .map(|(key, value)| (key.to_ascii_lowercase(), value))
-        .collect()
-}
-
-/// Parses the keys. Unknown environment variables are ignored, because other programs share them.
-fn parse_keys<'a, K: FromStr<Err = object_store::Error>>(
-    variables: &'a Entries,
-    entries: &'a Entries,
-) -> object_store::Result<Vec<(K, &'a str)>> {
-    let parse = |(key, value): &'a (String, String)| Ok((key.parse()?, value.as_str()));
-    let known = variables.iter().map(parse).filter(Result::is_ok);
-    known.chain(entries.iter().map(parse)).collect()
+    let message = format!(
+        "{cause} selects S3 Express, which does not list objects in order; use a general purpose bucket"
+    );
+    Err(object_store::Error::NotSupported {
+        source: message.into(),
+    })
 }

@@ -14,9 +14,12 @@
 
 mod error;
 mod options;
+mod environment;
+mod connector;
 mod counters;
 mod listing;
 mod directory;
+mod signing_credentials;
 mod presigning;
 mod redaction;
 mod client;

@@ -18,7 +18,8 @@ pub(crate) type Entries = Vec<(String, String)>;
 /// The configuration of a [`crate::Store`].
 ///
 /// The options of the provider come from the environment variables `AWS_*`, `GOOGLE_*` or `AZURE_*`,
-/// then from `options` and then from `options_file`. Later sources take precedence.
+/// then from `options` and then from `options_file`. Later sources take precedence, and an option also displaces the
+/// variables that select another endpoint, region or kind of credentials.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreOptions {
     /// `s3://bucket/path`, `gs://bucket/path`, `az://container/path` or `file:///directory`.
@@ -117,6 +118,11 @@ impl StoreOptions {
 pub(crate) fn is_secret(key: &str) -> bool {
     let suffixes = ["secret", "token", "_key", "_key_base64"];
     suffixes.iter().any(|suffix| key.ends_with(suffix))
+}
+
+/// Whether `object_store` reads the value of an option as true.
+pub(crate) fn is_true(value: &str) -> bool {
+    ["1", "true", "on", "yes", "y"].contains(&value.to_ascii_lowercase().as_str())
 }
 
 fn parse<'a>(source: &str, items: impl Iterator<Item = &'a str>) -> Result<Entries, Error> {

@@ -7,13 +7,16 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use object_store::ClientOptions;
-use object_store::aws::AmazonS3;
-use object_store::client::{HttpClient, HttpConnector, ReqwestConnector};
+use object_store::aws::AmazonS3Builder;
+use object_store::client::{HttpClient, HttpConnector};
 use object_store::path::Path;
 use object_store::signer::{Method, Signer, Url};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use ring::digest::{SHA256, digest};
 use ring::hmac;
+
+use crate::connector::Connector;
+use crate::signing_credentials::SigningCredentials;
 
 /// The characters that Signature Version 4 escapes in a query.
 pub(crate) const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
@@ -57,7 +60,7 @@ pub(crate) struct Header {
 pub(crate) type Headers = Vec<(String, String)>;
 
 pub(crate) struct Presigner {
-    s3: AmazonS3,
+    pub credentials: SigningCredentials,
     pub http: HttpClient,
     encryption: Headers,
     pub bucket: String,
@@ -66,13 +69,13 @@ pub(crate) struct Presigner {
 }
 
 impl Presigner {
-    /// `option` returns the value of an option of the store.
     pub fn new(
-        s3: AmazonS3,
+        builder: AmazonS3Builder,
+        connector: Connector,
         bucket: &str,
         http: &ClientOptions,
-        option: impl Fn(&str) -> Option<String>,
     ) -> object_store::Result<Self> {
+        let option = |key: &str| builder.get_config_value(&key.parse().ok()?);
         let mut encryption = Vec::new();
         if option("server_side_encryption").is_some() {
             for (key, name) in ENCRYPTION_HEADERS {
@@ -82,8 +85,8 @@ impl Presigner {
             }
         }
         Ok(Self {
-            s3,
-            http: ReqwestConnector::default().connect(http)?,
+            credentials: SigningCredentials::new(builder, connector)?,
+            http: connector.connect(http)?,
             encryption,
             bucket: String::from(bucket),
             needs_copy_condition: AtomicBool::new(false),
@@ -91,9 +94,8 @@ impl Presigner {
     }
 
     pub async fn get(&self, path: &Path, lifetime: Duration) -> object_store::Result<String> {
-        let url = self
-            .s3
-            .signed_url(Method::GET, path, whole_seconds(lifetime));
+        let s3 = self.credentials.signer();
+        let url = s3.signed_url(Method::GET, path, whole_seconds(lifetime));
         Ok(url.await?.into())
     }
 
@@ -118,14 +120,13 @@ impl Presigner {
         }
         let mut signed = headers.clone();
         signed.push((String::from("content-length"), size.to_string()));
+        let s3 = self.credentials.signer();
         loop {
-            let credential = self.s3.credentials().get_credential().await?;
-            let url = self
-                .s3
-                .signed_url(Method::PUT, path, whole_seconds(lifetime));
+            let credential = s3.credentials().get_credential().await?;
+            let url = s3.signed_url(Method::PUT, path, whole_seconds(lifetime));
             let url = url.await?;
             // Temporary credentials may have been renewed between the two calls.
-            if credential == self.s3.credentials().get_credential().await? {
+            if credential == s3.credentials().get_credential().await? {
                 return Ok((sign_put(url, signed, &credential.secret_key), headers));
             }
         }

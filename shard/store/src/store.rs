@@ -301,7 +301,7 @@ impl Store {
     }
 
     /// Returns a URL that creates the object once, with exactly this size and hash, and the headers that the
-    /// PUT request must have besides `Content-Length`. Returns `None` unless [`Store::presigns`].
+    /// PUT request must have besides `Content-Length`. Returns `None` as [`Store::presign_get`] does.
     pub async fn presign_put(
         &self,
         path: &str,
@@ -309,16 +309,16 @@ impl Store {
         sha256: [u8; 32],
         lifetime: Duration,
     ) -> Option<(String, Vec<(String, String)>)> {
-        self.presign(path, |client, path| async move {
+        self.presign(path, lifetime, |client, path| async move {
             let presigner = client.presigner.as_ref()?;
             presigner.put(&path, size, &sha256, lifetime).await.ok()
         })
         .await
     }
 
-    /// Returns a URL that reads the object. Returns `None` unless [`Store::presigns`].
+    /// Returns a URL that reads the object. Returns `None` unless [`Store::presigns`] and the credentials last for `lifetime`.
     pub async fn presign_get(&self, path: &str, lifetime: Duration) -> Option<String> {
-        self.presign(path, |client, path| async move {
+        self.presign(path, lifetime, |client, path| async move {
             client.presigner.as_ref()?.get(&path, lifetime).await.ok()
         })
         .await
@@ -328,6 +328,7 @@ impl Store {
     async fn presign<T: Send + 'static, F: Future<Output = Option<T>> + Send + 'static>(
         &self,
         path: &str,
+        lifetime: Duration,
         sign: impl FnOnce(Arc<Client>, object_store::path::Path) -> F,
     ) -> Option<T> {
         let client = self.client();
@@ -336,7 +337,15 @@ impl Store {
         }
         let path = client.locate(path).ok()?;
         let timeout = self.shared.options.timeout;
-        let signing = sign(client, path);
+        let url = sign(Arc::clone(&client), path);
+        let signing = async move {
+            let credentials = &client.presigner.as_ref()?.credentials;
+            if credentials.last_for(lifetime).await {
+                url.await
+            } else {
+                None
+            }
+        };
         let task = async move { Ok(tokio::time::timeout(timeout, signing).await.ok().flatten()) };
         Task(self.handle.spawn(task)).join().await.ok().flatten()
     }

@@ -1,7 +1,11 @@
 //! Tests of the options and of a directory store. `tests/system/tiering/` covers S3 servers.
 
 use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
@@ -146,6 +150,9 @@ fn invalid_options_are_rejected_without_revealing_secrets() {
         ("s3://bucket", "secret_access_key=hunter2", "options_file"),
         ("s3://bucket", "region=a,hunter2==", "entry 2"),
         ("gs://bucket", "regoin=hunter2", "regoin"),
+        ("s3://bucket--euw1-az1--x-s3/path", "", "S3 Express"),
+        ("s3://point--euw1-az1--xa-s3", "", "S3 Express"),
+        ("s3://bucket", "aws_s3_express=on", "general purpose"),
     ] {
         let options = StoreOptions {
             url: String::from(url),
@@ -183,4 +190,71 @@ async fn comparison_detects_any_difference() {
         assert_eq!(store.compare("a", ending_with(end)).await, Ok(end == "bc"));
     }
     assert_eq!(store.compare("b", Vec::new()).await, Err(Error::NotFound));
+}
+
+/// Serves credentials that last for `minutes` and have that number in their key id. Fails all other requests.
+fn serve_credentials(minutes: Arc<AtomicU64>) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let head = String::from_iter(lines.take_while(|line| !line.is_empty()));
+            let is_known = head.starts_with("GET /credentials ");
+            let status = if is_known { 200 } else { 403 };
+            let minutes = minutes.load(Ordering::Relaxed);
+            let expiry = jiff::Timestamp::now() + Duration::from_mins(minutes);
+            let _ = write!(
+                stream,
+                "HTTP/1.1 {status} \r\nconnection: close\r\n\r\n{{\"AccessKeyId\": \"KEY{minutes}\", \
+                 \"SecretAccessKey\": \"s\", \"Token\": \"t\", \"Expiration\": \"{expiry}\"}}"
+            );
+        }
+    });
+    url
+}
+
+#[tokio::test]
+async fn presigned_url_does_not_outlive_its_credentials() {
+    let (_, directory) = open("presigning");
+    let token = directory.0.join("token");
+    fs::write(&token, "token").unwrap();
+    let minutes = Arc::new(AtomicU64::new(10));
+    let server = serve_credentials(Arc::clone(&minutes));
+    let options = StoreOptions {
+        url: String::from("s3://bucket"),
+        options: format!(
+            "endpoint={server},container_credentials_full_uri={server}/credentials,container_authorization_token_file={}",
+            token.display()
+        ),
+        ..StoreOptions::default()
+    };
+    let store = Store::open(options).unwrap();
+    (store.client().has_passed_probe).store(true, Ordering::Relaxed);
+    let get = |minutes| store.presign_get("a", Duration::from_mins(minutes));
+    let put = |minutes| store.presign_put("a", 1, [0; 32], Duration::from_mins(minutes));
+    assert!(get(2).await.unwrap().contains("=KEY10"));
+
+    minutes.store(60, Ordering::Relaxed);
+    assert!(get(2).await.unwrap().contains("=KEY10"), "they are cached");
+    assert!(get(15).await.unwrap().contains("=KEY60"));
+    assert!(put(15).await.unwrap().0.contains("=KEY60"));
+    assert_eq!((get(90).await, put(90).await), (None, None));
+}
+
+#[test]
+fn session_token_of_unknown_expiry_signs_no_urls() {
+    let options = StoreOptions {
+        url: String::from("s3://bucket"),
+        ..StoreOptions::default()
+    };
+    let presigns = |keys: &[&str]| {
+        let entries = keys.iter().map(|key| (String::from(*key), "1".into()));
+        let mut entries = Vec::from_iter(entries);
+        entries.push(("endpoint".into(), "http://127.0.0.1:1".into()));
+        let client = crate::client::Client::new(&options, &entries).unwrap();
+        client.presigner.is_some()
+    };
+    assert!(presigns(&["access_key_id", "secret_access_key"]));
+    assert!(!presigns(&["access_key_id", "secret_access_key", "token"]));
 }

@@ -1,6 +1,7 @@
 //! The selection of a store, and the probe for presigned URLs.
 
 use std::fs;
+use std::net::TcpListener;
 
 use corelog_harness::broker::free_ports;
 use corelog_harness::object_store::{Fault, S3Server, directory_arguments};
@@ -52,6 +53,47 @@ fn invalid_store_settings_stop_startup() {
         let error = started.unwrap_err().to_string();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+/// A broker with an S3 store at `endpoint`, on a system without CA certificates.
+fn without_certificates(endpoint: &str) -> Broker {
+    let options = Options {
+        cores: 1,
+        is_cluster_member: true,
+        arguments: vec![
+            String::from("--object-store-url=s3://bucket"),
+            format!("--object-store-options=endpoint={endpoint}"),
+        ],
+        ..Options::default()
+    };
+    let mut broker = Broker::new(options).unwrap();
+    broker.variables = vec![
+        ("SSL_CERT_FILE", "/dev/null"),
+        ("SSL_CERT_DIR", "/nonexistent"),
+        ("AWS_ACCESS_KEY_ID", "key"),
+        ("AWS_SECRET_ACCESS_KEY", "secret"),
+        ("NO_PROXY", "127.0.0.1"),
+    ];
+    broker
+}
+
+#[test]
+fn endpoint_option_beats_the_variable_and_needs_certificates_only_for_https() {
+    let store = TcpListener::bind("127.0.0.1:0").unwrap();
+    store.set_nonblocking(true).unwrap();
+    let address = store.local_addr().unwrap();
+    let started = without_certificates(&format!("https://{address}")).restart();
+    let error = started.unwrap_err().to_string();
+    assert!(error.contains("set SSL_CERT_FILE"), "{error}");
+
+    let other = TcpListener::bind("127.0.0.1:0").unwrap();
+    let variable = format!("http://{}", other.local_addr().unwrap());
+    let mut broker = without_certificates(&format!("http://{address}"));
+    (broker.variables).push(("AWS_ENDPOINT_URL_S3", variable.leak()));
+    broker.restart().unwrap();
+    wait::until("the broker connects to the store", || {
+        store.accept().is_ok()
+    });
 }
 
 #[test]
