@@ -14,12 +14,12 @@ pub fn read_topology() -> Topology {
     Topology::from_readings(&sysfs::read(Path::new("/"), TOPOLOGY_PATTERNS))
 }
 
-/// The CPUs of a broker with `cores` and the directory `data`, for benchmarks. Empty if there are too few.
+/// The CPUs for a benchmark with `cores` and the directory `data`, on an idle machine. Empty if there are too few.
 pub fn core_cpus(cores: usize, data: Option<&Path>) -> Vec<usize> {
     let storage =
         data.and_then(|path| storage_of(&sysfs::read(Path::new("/"), DEVICE_PATTERNS), path));
     let disk_cpu = storage.and_then(|storage| storage.interrupt_cpu());
-    Placement::automatic(&read_topology(), cores, MachineShare::WHOLE, disk_cpu).core_cpus
+    Placement::dedicated(&read_topology(), cores, MachineShare::WHOLE, disk_cpu).core_cpus
 }
 
 /// The device of the file system that contains `path`.

@@ -69,6 +69,22 @@ fn restart_with_fewer_listed_cpus_keeps_the_data_and_isolates_the_core() {
     assert!(!log.contains("arena") && !log.contains("affinity"), "{log}");
 }
 
+#[test]
+fn broker_with_fewer_cores_than_cpus_may_run_on_each() {
+    let [first, .., last] = *read_topology().usable() else {
+        return eprintln!("skipped: requires two CPUs");
+    };
+    let options = Options {
+        cores: 1,
+        ..Options::default()
+    };
+    let broker = Broker::start(options).unwrap();
+    for cpu in [first, last] {
+        let names = threads_on(&broker, cpu);
+        assert!(names.iter().any(|name| name == "core-0"), "{names:?}");
+    }
+}
+
 fn tune_apply(root: &Path, arguments: &[&str]) -> String {
     let mut command = Command::new(binary().unwrap());
     command.args(["tune", "apply", "--root", ".", "--data-dirs", "a,b"]);

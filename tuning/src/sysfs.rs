@@ -11,19 +11,14 @@ use crate::probe::readings::{
 
 /// Reads everything that a probe needs under the canonical path `root`.
 pub fn read_machine(root: &Path) -> Readings {
-    let mut readings = read(
+    read(
         root,
         &[TOPOLOGY_PATTERNS, DEVICE_PATTERNS, PROBE_PATTERNS].concat(),
-    );
-    let cgroup_paths = readings.text("/proc/self/cgroup").map(cgroup_limit_paths);
-    for path in cgroup_paths.unwrap_or_default() {
-        record(root, &under(root, &path), &mut readings);
-    }
-    readings
+    )
 }
 
 /// Reads the paths under the canonical path `root` that match `patterns`, in which `*` stands for one
-/// component. Skips unreadable paths.
+/// component. With `/proc/self/cgroup`, it also reads the limits of that cgroup. Skips unreadable paths.
 pub fn read(root: &Path, patterns: &[&str]) -> Readings {
     let mut readings = Readings::default();
     for path in patterns
@@ -31,6 +26,10 @@ pub fn read(root: &Path, patterns: &[&str]) -> Readings {
         .flat_map(|pattern| expand_glob(root, pattern))
     {
         record(root, &path, &mut readings);
+    }
+    let cgroup_paths = readings.text("/proc/self/cgroup").map(cgroup_limit_paths);
+    for path in cgroup_paths.unwrap_or_default() {
+        record(root, &under(root, &path), &mut readings);
     }
     readings
 }

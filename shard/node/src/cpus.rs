@@ -84,6 +84,12 @@ impl Cpus {
                 format_cpu_list(usable)
             ));
         }
+        if self.placement.core_cpus.is_empty() {
+            tracing::info!(
+                "the cores are not pinned, because this broker may share its CPUs; if it has some to itself, list them in `cpus`"
+            );
+            return None;
+        }
         tracing::info!(
             core_cpus = format_cpu_list(&self.placement.core_cpus),
             support_cpus = format_cpu_list(&self.placement.support_cpus),
@@ -105,7 +111,8 @@ impl Cpus {
         options.worker_cpus = self
             .placement
             .worker_cpus(&self.topology, self.node_of(core));
-        if options.cpu.is_none() {
+        let brokers = self.share.map_or(1, |share| share.brokers);
+        if self.cores * brokers > self.topology.usable().len() {
             options.busy_poll_us = 0;
         }
         if options.worker_cpus.is_empty() && self.topology.nodes().len() <= 1 {
@@ -167,6 +174,12 @@ mod tests {
         assert_eq!((options.cpu, options.busy_poll_us), (Some(9), 50));
         assert_eq!(options.worker_cpus, [8]);
         assert_eq!(cpus.near_drives(1), [DriveIndex(0), DriveIndex(2)]);
+    }
+
+    #[test]
+    fn broker_on_part_of_a_machine_is_not_pinned_but_may_spin() {
+        let options = on_two_nodes(4).place(0, polling());
+        assert_eq!((options.cpu, options.busy_poll_us), (None, 50));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! Invariants:
 //! 1. Either every core has a usable CPU of its own, or no core is pinned.
 //! 2. No CPU of a core is among the support CPUs or the interrupt CPUs.
+//! 3. A broker chooses CPUs for its cores only if it has reason to take them for its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -39,6 +40,14 @@ impl MachineShare {
         index: 0,
         brokers: 1,
     };
+
+    /// This broker's part of the usable CPUs. Empty if there are more brokers than CPUs.
+    fn cpus(self, topology: &Topology) -> Vec<usize> {
+        let all = topology.physical_cores(topology.usable()).concat();
+        let count = all.len() / self.brokers.max(1);
+        let own = all.into_iter().skip(self.index * count);
+        own.take(count).collect()
+    }
 }
 
 /// The use of each CPU. An empty list leaves those threads or interrupts to the kernel.
@@ -55,34 +64,39 @@ pub struct Placement {
 impl Placement {
     /// The number of cores that suits the usable CPUs, or 0 if these are unknown.
     pub fn default_cores(topology: &Topology) -> usize {
-        let (reserved, others) = reserve(topology, topology.usable());
-        if reserved.len() + others.len() >= LARGE_MACHINE_CORES_MIN {
-            others.len()
-        } else {
-            others.iter().map(Vec::len).sum()
-        }
+        suitable_cores(topology, topology.usable())
     }
 
-    /// Chooses CPUs for `cores`: one of each physical core, then their siblings, then the reserved ones.
-    /// Brokers that share a machine get disjoint CPUs. If there are too few, nothing is pinned.
-    ///
-    /// A small machine starts with `disk_cpu`, which handles the interrupts of a single-queue disk,
-    /// because waking another CPU adds about 30 µs on a virtual machine.
+    /// The placement of a broker without a list of CPUs. A CPU quota, or fewer cores than the CPUs suit, leaves room for other
+    /// brokers on the host. They would all choose the same CPUs, so nothing is pinned then.
     pub fn automatic(
         topology: &Topology,
         cores: usize,
         share: MachineShare,
         disk_cpu: Option<usize>,
     ) -> Self {
-        let all = topology.physical_cores(topology.usable()).concat();
-        let per_broker = all.len() / share.brokers.max(1);
-        let own = all.chunks_exact(per_broker.max(1)).nth(share.index);
-        if cores > per_broker {
+        if topology.is_rationed() || cores < suitable_cores(topology, &share.cpus(topology)) {
             return Self::default();
         }
-        let Some(own) = own else {
+        Self::dedicated(topology, cores, share, disk_cpu)
+    }
+
+    /// Chooses CPUs for `cores` on a machine without other work: one of each physical core, then their siblings, then the reserved ones.
+    /// Brokers that share a machine get disjoint CPUs. If there are too few, nothing is pinned.
+    ///
+    /// A small machine starts with `disk_cpu`, which handles the interrupts of a single-queue disk,
+    /// because waking another CPU adds about 30 µs on a virtual machine.
+    pub fn dedicated(
+        topology: &Topology,
+        cores: usize,
+        share: MachineShare,
+        disk_cpu: Option<usize>,
+    ) -> Self {
+        let own = share.cpus(topology);
+        let own = own.as_slice();
+        if cores > own.len() {
             return Self::default();
-        };
+        }
         let (reserved, mut others) = reserve(topology, own);
         if reserved.is_empty() {
             for siblings in &mut others {
@@ -156,6 +170,16 @@ impl Placement {
         } else {
             self.support_cpus.clone()
         }
+    }
+}
+
+/// The number of cores that makes full use of `cpus`.
+fn suitable_cores(topology: &Topology, cpus: &[usize]) -> usize {
+    let (reserved, others) = reserve(topology, cpus);
+    if reserved.len() + others.len() >= LARGE_MACHINE_CORES_MIN {
+        others.len()
+    } else {
+        others.iter().map(Vec::len).sum()
     }
 }
 

@@ -161,7 +161,7 @@ fn has_crc32c(readings: &Readings) -> Option<bool> {
 }
 
 /// Returns the lowest CPU quota of the process's cgroup and its ancestors.
-fn quota_cpus(readings: &Readings) -> Option<f64> {
+pub(super) fn quota_cpus(readings: &Readings) -> Option<f64> {
     let groups = super::readings::cgroup_limit_paths(readings.text("/proc/self/cgroup")?);
     let quotas = groups.iter().filter_map(|path| {
         let (quota, period): (f64, f64) = if path.ends_with("cpu.max") {

@@ -7,6 +7,7 @@ use std::str::FromStr;
 /// The paths that describe the CPUs. `*` matches one path component. The snapshot stores the target of a
 /// symbolic link and the contents of a file.
 pub const TOPOLOGY_PATTERNS: &[&str] = &[
+    "/proc/self/cgroup",
     "/proc/self/status",
     "/sys/devices/system/cpu/*/topology/thread_siblings_list",
     "/sys/devices/system/cpu/online",
@@ -38,7 +39,6 @@ pub const PROBE_PATTERNS: &[&str] = &[
     "/proc/cpuinfo",
     "/proc/irq/*/smp_affinity_list",
     "/proc/meminfo",
-    "/proc/self/cgroup",
     "/proc/stat",
     "/proc/sys/kernel/io_uring_disabled",
     "/proc/sys/kernel/numa_balancing",

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::processors::quota_cpus;
 use super::readings::{Readings, parse_cpu_list};
 
 const NODES: &str = "/sys/devices/system/node";
@@ -11,13 +12,14 @@ const PCI: &str = "/sys/bus/pci/devices";
 #[derive(Clone, Debug, Default)]
 pub struct Topology {
     usable: Vec<usize>,
+    quota_cpus: Option<f64>,
     /// The lowest CPU of each CPU's physical core.
     first_siblings: BTreeMap<usize, usize>,
     nodes: BTreeMap<usize, Vec<usize>>,
 }
 
 impl Topology {
-    /// Parses the files of [`super::readings::TOPOLOGY_PATTERNS`].
+    /// Parses the files of [`super::readings::TOPOLOGY_PATTERNS`], and the limits of the cgroup.
     pub fn from_readings(readings: &Readings) -> Self {
         let list = |path: &str| readings.text(path).and_then(parse_cpu_list);
         let online = list("/sys/devices/system/cpu/online").unwrap_or_default();
@@ -42,6 +44,7 @@ impl Topology {
         });
         Self {
             usable,
+            quota_cpus: quota_cpus(readings),
             first_siblings,
             nodes: nodes.collect(),
         }
@@ -50,6 +53,11 @@ impl Topology {
     /// The online CPUs in the process's affinity mask, which its cgroup's cpuset and `taskset` narrow.
     pub fn usable(&self) -> &[usize] {
         &self.usable
+    }
+
+    /// Whether the cgroup's quota allows less than the full time of the usable CPUs.
+    pub(super) fn is_rationed(&self) -> bool {
+        (self.quota_cpus).is_some_and(|quota| quota < self.usable.len() as f64)
     }
 
     /// The CPUs of each NUMA node that has any, by node number.

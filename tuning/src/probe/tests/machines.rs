@@ -213,9 +213,9 @@ fn each_machine_shape_is_divided_tuned_and_restored() {
 }
 
 #[test]
-fn any_core_count_up_to_the_usable_cpus_is_pinned() {
+fn any_core_count_up_to_the_usable_cpus_fits_a_dedicated_machine() {
     let topology = Machine::new(2, 8, 2).topology();
-    let place = |cores| Placement::automatic(&topology, cores, MachineShare::WHOLE, Some(0));
+    let place = |cores| Placement::dedicated(&topology, cores, MachineShare::WHOLE, Some(0));
     for cores in 1..=32 {
         let placement = place(cores);
         let distinct = BTreeSet::from_iter(&placement.core_cpus);
@@ -248,7 +248,7 @@ fn cpuset_and_offline_cpus_limit_the_choice() {
     machine.allow("3,5,19,21");
     let topology = machine.topology();
     assert_eq!(Placement::default_cores(&topology), 4);
-    let place = |disk_cpu| Placement::automatic(&topology, 2, MachineShare::WHOLE, disk_cpu);
+    let place = |disk_cpu| Placement::dedicated(&topology, 2, MachineShare::WHOLE, disk_cpu);
     assert_eq!(place(None).core_cpus, [3, 5]);
     assert_eq!(place(Some(21)).core_cpus, [21, 3]);
 
@@ -267,6 +267,25 @@ fn cpuset_and_offline_cpus_limit_the_choice() {
             .unwrap_err()
             .contains("twice")
     );
+}
+
+#[test]
+fn broker_pins_only_if_it_fills_its_cpus_and_has_no_lower_quota() {
+    let machine = Machine::new(2, 8, 2);
+    let is_pinned = |cores, quota: &str| {
+        let mut readings = read_machine(&machine.root);
+        readings.add_text("/proc/self/cgroup", "0::/");
+        readings.add_text("/sys/fs/cgroup/cpu.max", format!("{quota} 100000"));
+        let topology = Topology::from_readings(&readings);
+        Placement::automatic(&topology, cores, MachineShare::WHOLE, None) != Placement::default()
+    };
+    assert!(is_pinned(14, "max") && is_pinned(32, "max"));
+    assert!(!is_pinned(1, "max") && !is_pinned(13, "max"));
+    assert!(!is_pinned(14, "1600000"));
+
+    // The static CPU manager of Kubernetes gives a container its own CPUs, and a quota of as many.
+    machine.allow("3,5,19,21");
+    assert!(is_pinned(4, "400000"));
 }
 
 #[test]
