@@ -15,6 +15,7 @@ mod mounts;
 pub(crate) mod objects;
 pub mod privacy;
 pub mod recovery;
+mod sectors;
 pub mod segments;
 pub(crate) mod transfer;
 mod trial;

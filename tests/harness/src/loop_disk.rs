@@ -40,6 +40,25 @@ impl LoopDisk {
         Ok(disk)
     }
 
+    /// Like [`LoopDisk::mount`], on a device with sectors of `bytes`. Above the page size, this needs Linux 6.19.
+    ///
+    /// # Errors
+    /// See [`LoopDisk::mount`].
+    pub fn mount_with_sectors(bytes: u32) -> io::Result<Self> {
+        let disk = Self(Scratch::new("loop-disk")?);
+        File::create(disk.0.path().join("image"))?.set_len(IMAGE_BYTES)?;
+        fs::create_dir(disk.path())?;
+        // A device that is in use is detached when it is unmounted.
+        let script = format!(
+            r#"mkfs.ext4 -qF -b{bytes} -N16384 image
+               device=$(losetup --find --show --sector-size {bytes} image)
+               trap 'losetup --detach "$device"' EXIT
+               mount "$device" volume"#
+        );
+        disk.run("sh", &["-ec", &script])?;
+        Ok(disk)
+    }
+
     /// Mounts a copy of what has reached the device, which is what a power cut would leave. Nothing may write meanwhile.
     ///
     /// # Errors

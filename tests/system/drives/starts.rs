@@ -4,6 +4,7 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 
 use corelog_client::api::drives::DriveState;
+use corelog_harness::loop_disk::LoopDisk;
 use corelog_harness::zones::{leader, partition_states};
 use corelog_wire::ErrorCode;
 use serde_json::json;
@@ -539,4 +540,33 @@ fn end_offsets(cluster: &TestCluster) -> Option<Vec<i64>> {
         (fetched.error_code == ErrorCode::NONE).then_some(fetched.high_watermark)
     };
     (0..PARTITIONS).map(end_offset).collect()
+}
+
+#[test]
+#[ignore = "requires root, loop devices"]
+fn drive_with_large_sectors_is_refused_and_left_empty() {
+    const REFUSAL: &str = "sectors of 16384 bytes";
+    let disk = match LoopDisk::mount_with_sectors(16_384) {
+        Ok(disk) => disk,
+        Err(error) => return eprintln!("skipped: requires Linux 6.19: {error}"),
+    };
+    let large = create_directory(&disk.path(), "data");
+    let started = Broker::start(Options {
+        data_directory: Some(large.clone()),
+        ..Options::default()
+    });
+    let error = started.unwrap_err().to_string();
+    assert!(error.contains(REFUSAL), "{error}");
+
+    let mut format = Command::new(binary().unwrap());
+    let output = format.args(["cluster", "drive", "format"]).arg(&large);
+    let error = String::from_utf8(output.output().unwrap().stderr).unwrap();
+    assert!(error.contains(REFUSAL), "{error}");
+
+    let scratch = Scratch::new("drives").unwrap();
+    let home = create_directory(scratch.path(), "home");
+    let mut cluster = start_standalone(&[&home]);
+    cluster.brokers[0].stop().unwrap();
+    assert_start_fails(&mut cluster.brokers[0], &[&home, &large], REFUSAL);
+    assert_eq!(fs::read_dir(&large).unwrap().count(), 0);
 }

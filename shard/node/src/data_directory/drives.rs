@@ -34,6 +34,7 @@ use self::faults::{BrokenDrives, StartWatch};
 use super::loss::LossList;
 use super::metadata_store::Selection;
 use super::mounts::reject_unmounted;
+use super::sectors::reject_large_sectors;
 use super::{
     IDENTITY_NAME, LOST_NAME, TOPICS_NAME, check_owner, create_all, list_names, lock,
     lock_unchecked, metadata_store, parse_topic_id, read_identity, reject_missing_identity,
@@ -397,7 +398,7 @@ impl Survey {
             None => self
                 .empty
                 .iter()
-                .try_for_each(|path| self.watch.run(path, reject_unformatted)),
+                .try_for_each(|path| self.watch.run(path, check_new_drive)),
         }
     }
 }
@@ -428,6 +429,7 @@ impl DriveSet {
             if !any_exists(paths) {
                 reject_unmounted(only)?;
             }
+            reject_large_sectors(only)?;
             create_all(only)?;
             return Self::plain(only, lock(only)?);
         }
@@ -569,6 +571,7 @@ impl DriveSet {
                     drive.path.clone_from(&label.path);
                     let is_returning = drive.is_failed;
                     let check = move |path: &Path| {
+                        reject_large_sectors(path)?;
                         store_generation(&path.join(CONTROL_NAME))?;
                         list_names(&path.join(transfer::OUTGOING_NAME))?;
                         if is_returning {
@@ -736,8 +739,15 @@ pub fn format_drive(path: &Path) -> io::Result<bool> {
         return Ok(false);
     }
     reject_unmounted(path)?;
+    reject_large_sectors(path)?;
     create_all(path)?;
     write_durably(path, FORMATTED_NAME, &[]).map(|()| true)
+}
+
+/// Checks that an empty directory may become a member.
+fn check_new_drive(path: &Path) -> io::Result<()> {
+    reject_large_sectors(path)?;
+    reject_unformatted(path)
 }
 
 /// Enforces invariant 5. A directory with any of a broker's files passes, and is checked when it is opened.

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use corelog_engine::ids::DriveId;
 
-use super::{Drive, Label, absolute_paths, invalid, reject_unformatted};
+use super::{Drive, Label, absolute_paths, check_new_drive, invalid};
 
 /// Checks that a start with `paths` and `removed` would find the current `drives`. It reads only directories that are new,
 /// because a drive may hang.
@@ -46,7 +46,7 @@ pub(crate) fn check(drives: &[Drive], paths: &[PathBuf], removed: &[String]) -> 
             ))
         })?;
         if label.is_empty() {
-            reject_unformatted(path)?;
+            check_new_drive(path)?;
             continue;
         }
         let id = label.id().unwrap_or(DriveId::ZERO);
