@@ -72,7 +72,7 @@ function Outage({ session }) {
   return html`
     <${Notice} tone="bad">
       <strong>This broker has not responded since ${clock(session.loadedAt)}.</strong> The console keeps trying.
-      ${cluster.data?.brokers.length > 1 && html` Open it on:${others.map(alternative)}`}
+      ${others?.length > 0 && html` Open it on:${others.map(alternative)}`}
     <//>
   `;
 }

@@ -423,6 +423,7 @@ fn format_status(status: &Cluster) -> String {
     let brokers = status.brokers.iter().map(|broker| {
         let severity = match broker.state.known() {
             Some(BrokerState::Up) => Severity::Good,
+            Some(BrokerState::Removed) => Severity::Plain,
             Some(BrokerState::Down | BrokerState::Unreachable) => Severity::Bad,
             _ => Severity::Warning,
         };

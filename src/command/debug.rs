@@ -149,15 +149,19 @@ pub fn run(command: &DebugCommand, output: &Output) -> Result<(), Failure> {
     })
 }
 
-/// The HTTP addresses that `admin` knows, and those that the cluster names.
+/// The HTTP addresses that `admin` knows and those that the cluster names, except for those of removed brokers.
 fn all_addresses(admin: &AdminClient, output: &Output) -> Result<BTreeSet<String>, Failure> {
     let mut addresses = BTreeSet::from_iter(admin.addresses().iter().cloned());
     let rank = |cluster: &Cluster| u8::from(cluster.controller_id.is_none());
     let described = admin.call_best(&operations::describe_cluster(), rank);
     match described.map_err(Failure::from) {
         Ok(cluster) => {
-            let brokers = cluster.brokers.into_iter();
-            addresses.extend(brokers.filter_map(|broker| broker.http));
+            // A profile may still name a removed broker, and its successor may have the same address.
+            let listed = cluster.brokers.iter();
+            for address in listed.filter_map(|broker| broker.http.as_ref()) {
+                addresses.remove(address);
+            }
+            addresses.extend(cluster.members().filter_map(|broker| broker.http.clone()));
         }
         // A broker that waits for its cluster still reports on itself.
         Err(failure) if failure.is_unreachable => output.note(&failure.message),

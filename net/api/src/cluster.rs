@@ -23,6 +23,14 @@ pub struct Cluster {
     pub partitions: PartitionCounts,
 }
 
+impl Cluster {
+    /// The brokers that have not been removed.
+    pub fn members(&self) -> impl Iterator<Item = &Broker> {
+        let brokers = self.brokers.iter();
+        brokers.filter(|broker| broker.state != BrokerState::Removed)
+    }
+}
+
 /// Cluster-wide partition counts by state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -26,7 +26,8 @@ pub fn config_response(
 
 fn entry(image: &Image, stored: &StoredConfig, described: ConfigDescription) -> api::ConfigEntry {
     let setting = described.setting;
-    let overrides = image.brokers().filter_map(|(id, _)| {
+    let members = (image.brokers()).filter(|(_, broker)| !broker.is_decommissioned());
+    let overrides = members.filter_map(|(id, _)| {
         let (source, value) = stored.view(Some(id)).values(setting).next()?;
         (source == ConfigSource::Broker).then(|| api::ConfigOverride {
             broker: id.get(),

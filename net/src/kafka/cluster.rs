@@ -187,7 +187,7 @@ pub fn describe_cluster(
 ) -> DescribeClusterResponse {
     let listed = placement
         .brokers()
-        .filter(|(_, broker)| includes_fenced || !broker.fenced);
+        .filter(|(_, broker)| !broker.fenced || includes_fenced && !broker.is_decommissioned());
     let brokers = listed.flat_map(|(id, broker)| {
         let nodes = addressing.nodes_of(placement, id);
         nodes.map(move |node| DescribeClusterBroker {

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal};
 
 use clap::Args;
-use corelog_api::cluster::{BrokerState, Cluster};
+use corelog_api::cluster::Cluster;
 use corelog_api::config::UpgradePreview;
 use corelog_api::operations;
 
@@ -84,11 +84,8 @@ fn describe_holds(preview: &UpgradePreview) -> Option<String> {
 
 /// The line of `cluster status` about an upgrade that waits for the operator.
 pub(super) fn upgrade_notice(status: &Cluster) -> Option<String> {
-    let members = status
-        .brokers
-        .iter()
-        .filter(|broker| broker.state != BrokerState::Removed);
-    let level = members.map(|broker| broker.feature_level_max).min()?;
+    let levels = status.members().map(|broker| broker.feature_level_max);
+    let level = levels.min()?;
     (level > status.feature_level).then(|| {
         format!("\nall brokers support feature level {level}; `corelog cluster finalize-upgrade` enables it and rules out a rollback")
     })

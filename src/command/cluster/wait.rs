@@ -94,17 +94,11 @@ pub(super) fn stop_problem(broker: &Broker) -> Option<String> {
 }
 
 fn first_problem(status: &Cluster) -> Option<String> {
-    let members = || {
-        status
-            .brokers
-            .iter()
-            .filter(|broker| broker.state != BrokerState::Removed)
-    };
     let is_absent = |broker: &&Broker| {
         broker.state == BrokerState::Down || broker.state == BrokerState::Stopping
     };
-    match members().find(is_absent) {
+    match status.members().find(is_absent) {
         Some(broker) => Some(format!("broker {} is {}", broker.id, broker.state)),
-        None => members().find_map(stop_problem),
+        None => status.members().find_map(stop_problem),
     }
 }

@@ -1,5 +1,6 @@
 //! The votes of the controller quorum follow the members of the cluster.
 
+use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
 use corelog_harness::zones::{BrokerSpec, TestCluster};
 use serde_json::{Value, json};
@@ -98,4 +99,22 @@ fn decommission_waits_for_a_successor_to_its_vote() {
         &cluster,
         "controller voters: 1, 2, 4\nbroker 3 is decommissioned and can be shut down",
     );
+}
+
+#[test]
+fn commands_leave_out_a_removed_broker() {
+    let mut cluster = start(&["a", "b", "c", "c"]);
+    run(&cluster, "decommission 3");
+    cluster.brokers[2].kill9().unwrap();
+    wait::for_state(|| run(&cluster, "status"), |text| text.contains("removed"));
+    run(&cluster, "wait");
+
+    let scratch = Scratch::new("bundle").unwrap();
+    let file = scratch.path().join("bundle.tar.gz");
+    let addresses = [3, 2].map(|index| cluster.brokers[index].http_address());
+    let (file, addresses) = (file.display(), addresses.join(","));
+    let bundle = format!("debug bundle --json --file {file} --http {addresses}");
+    let result = corelog(&bundle, None).unwrap();
+    assert!(result.contains(r#""brokers":3"#), "{result}");
+    assert!(result.contains(r#""errors":[]"#), "{result}");
 }

@@ -2,7 +2,7 @@
 
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
-use corelog_engine::metadata::MetadataRecord;
+use corelog_engine::metadata::{BrokerMode, MetadataRecord};
 
 use super::Cluster;
 use crate::kafka::cluster::{describe_cluster, find_coordinator, metadata_brokers, metadata_topic};
@@ -33,13 +33,20 @@ fn cores_are_nodes_only_on_brokers_with_per_core_listeners() {
 }
 
 #[test]
-fn fenced_broker_is_described_only_on_request() {
+fn fenced_broker_is_described_only_on_request_and_a_removed_one_never() {
     let mut cluster = Cluster::new();
-    cluster.add_broker(4, "b");
-    cluster.apply(vec![MetadataRecord::BrokerFenced {
-        broker: BrokerId(4),
-        incarnation: IncarnationId([7; 16]),
-        fenced: true,
+    for id in [4, 5] {
+        cluster.add_broker(id, "b");
+        cluster.apply(vec![MetadataRecord::BrokerFenced {
+            broker: BrokerId(id),
+            incarnation: IncarnationId([7; 16]),
+            fenced: true,
+        }]);
+    }
+    cluster.apply(vec![MetadataRecord::BrokerModeChanged {
+        broker: BrokerId(5),
+        from: BrokerMode::Active,
+        to: BrokerMode::Decommissioning,
     }]);
     let placement = cluster.catalog().placement();
     let described = |includes_fenced| {
