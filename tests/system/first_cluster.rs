@@ -164,12 +164,9 @@ fn later_runs_add_brokers_and_never_replace_a_secret() {
         ("a=a b c=c --no-object-store", "b has no zone"),
         ("a=a a=b --no-object-store", "listed twice"),
         ("a=a ../b=b --no-object-store", "not a host name"),
-        ("a=a b=b --no-object-store", "is not listed"),
+        ("x=a y=b --no-object-store", "with other hosts"),
         ("a=a b=b --no-object-store -d etc", "other files"),
-        (
-            "b=b a=a c=c --no-object-store -d other",
-            "another broker_id",
-        ),
+        ("a=b b=a c=c --no-object-store -d other", "another zone"),
         (
             "a=a b=b c=c --object-store-url s3://b -d other",
             "another object_store_url",
@@ -183,4 +180,38 @@ fn later_runs_add_brokers_and_never_replace_a_secret() {
         "only the first",
     );
     run_in(&directory, "sha256sum --check sums");
+}
+
+#[test]
+fn hosts_keep_their_ids_when_brokers_are_replaced() {
+    // Version 0.1.0 wrote no `ids`.
+    for downgrade in ["true", "rm -r cluster/ids"] {
+        let directory = Scratch::new("first-cluster").unwrap();
+        let output = run_in(
+            &directory,
+            &format!(
+                "init() {{ corelog cluster init --no-object-store \"$@\" >&2; }}
+                init a b c
+                {downgrade}
+                # The broker c is removed, and b gets a new certificate.
+                rm -r cluster/brokers/{{b,c}}
+                init d b a
+                init b d e
+                cd cluster/brokers
+                grep broker_id */corelog.toml
+                grep -h 'seed_brokers\\|bootstrap' e/corelog.toml ../admin.toml
+                ls */admin.password"
+            ),
+        );
+        let expected = [
+            "a/corelog.toml:broker_id = 1",
+            "b/corelog.toml:broker_id = 2",
+            "d/corelog.toml:broker_id = 4",
+            "e/corelog.toml:broker_id = 5",
+            r#"seed_brokers = "b:9192,d:9192""#,
+            r#"bootstrap = "b:9092,d:9092,e:9092""#,
+            "a/admin.password",
+        ];
+        assert_eq!(Vec::from_iter(output.lines()), expected, "{downgrade}");
+    }
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use corelog_cli::shell::quote;
 use corelog_cluster::Ports;
-use corelog_cluster::setup::{ClusterPlan, Created, PlannedBroker, write_files};
+use corelog_cluster::setup::{BrokerIds, ClusterPlan, Created, PlannedBroker, write_files};
 use corelog_node::Endpoint;
 use serde_json::json;
 
@@ -21,10 +21,11 @@ const UNIT_DATA_DIR: &str = "/var/lib/corelog";
 /// Arguments of `init`.
 #[derive(Args, Debug)]
 pub struct InitArguments {
-    /// The brokers, such as broker-1.example=a. They get the ids from 1, in this order. Give all of them a zone, or none.
+    /// The brokers, such as broker-1.example=a. Give all of them a zone, or none. New hosts get the next ids, in this order.
+    /// Leave out the hosts of removed brokers.
     #[arg(value_name = "HOST[=ZONE]", required = true, num_args = 2.., value_parser = parse_broker)]
     brokers: Vec<(String, Option<String>)>,
-    /// Where to write the files. Existing files are kept, so a later run can add brokers.
+    /// Where to write the files. Existing files are kept, so a later run can add and replace brokers.
     #[arg(short, long, default_value = "cluster")]
     directory: PathBuf,
     /// The store for large payloads and tiered topics: `s3://BUCKET/PATH`, `gs://BUCKET/PATH`,
@@ -97,11 +98,14 @@ impl InitArguments {
             corelog_text::read_file(path)
                 .map_err(|error| Failure::io(format!("failed to read {}", path.display()), &error))
         });
-        let brokers = self.brokers.iter().cloned().zip(1..);
+        let mut ids = BrokerIds::read(&self.directory)?;
+        let brokers = self.brokers.iter().map(|(host, zone)| PlannedBroker {
+            id: ids.assign(host),
+            host: host.clone(),
+            zone: zone.clone(),
+        });
         Ok(ClusterPlan {
-            brokers: brokers
-                .map(|((host, zone), id)| PlannedBroker { id, host, zone })
-                .collect(),
+            brokers: brokers.collect(),
             ports: Ports {
                 kafka: self.kafka_port,
                 http: self.http_port,
@@ -127,8 +131,14 @@ pub fn run(arguments: &InitArguments, output: &Output) -> Result<(), Failure> {
         "profile": directory.join("admin.toml").to_string_lossy(),
         "new_cluster": created.is_new_cluster,
         "new_hosts": created.hosts,
+        "removed_hosts": created.removed_hosts,
     });
     output.result(&summary, |_| instructions(&plan, &created, directory))?;
+    for host in &created.removed_hosts {
+        output.note(&format!(
+            "{host} is not listed, so new configurations and the profile leave it out; no other host gets its id"
+        ));
+    }
     if created.hosts.is_empty() {
         return Ok(());
     }
@@ -142,7 +152,7 @@ fn instructions(plan: &ClusterPlan, created: &Created, directory: &Path) -> Stri
     let directory = quote(directory.display());
     let Some(first) = created.hosts.first() else {
         return format!(
-            "{directory} already has the files of all brokers; nothing was changed. To apply other options to a broker, move its directory out of {directory}/brokers first"
+            "{directory} already has the files of all brokers. To apply other options to a broker, move its directory out of {directory}/brokers first"
         );
     };
     let ClusterPlan {

@@ -1,16 +1,17 @@
 //! Writes the files of a secured cluster, for `corelog cluster init` (`docs/first-cluster.md`).
 //!
 //! Invariants:
-//! 1. No file is overwritten. A later run only adds the directories of brokers.
+//! 1. No secret or configuration is overwritten. A later run adds brokers, and takes removed ones out of the profile.
 //! 2. The output directory, and that of each broker, appears atomically and is private to its owner.
 //! 3. No broker receives the key of the CA, and no configuration file creates a cluster by itself.
 
+mod ids;
 mod plan;
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use corelog_tools::Error;
@@ -18,7 +19,9 @@ use corelog_tools::Error;
 use crate::certificates::Authority;
 use crate::secret::{random_hex, random_password, write_private};
 
+pub use ids::BrokerIds;
 pub use plan::{ClusterPlan, PlannedBroker};
+use plan::{hosts_in, stored_setting};
 
 const CA_NAME: &str = "corelog cluster CA";
 const YEAR_S: u64 = 365 * 86_400;
@@ -35,9 +38,11 @@ pub struct Created {
     pub is_new_cluster: bool,
     /// The hosts whose directories are new.
     pub hosts: Vec<String>,
+    /// The hosts of earlier runs that the plan leaves out.
+    pub removed_hosts: Vec<String>,
 }
 
-/// Writes the missing files of `plan` into `directory`.
+/// Writes the missing files of `plan` into `directory`, whose [`BrokerIds`] must have numbered the brokers.
 ///
 /// # Errors
 /// If the plan is invalid or contradicts the existing files, or a file cannot be written.
@@ -60,9 +65,21 @@ pub fn write_files(plan: &ClusterPlan, directory: &Path) -> Result<Created, Erro
     }
     let brokers = directory.join("brokers");
     let existing = list(&brokers)?;
-    for host in existing.iter().filter(|name| !name.starts_with('.')) {
-        check_existing(plan, host, &brokers.join(host))?;
+    let ids = BrokerIds::read(directory)?;
+    if ids.excludes_all(&plan.brokers) {
+        return Err(Error::Usage(format!(
+            "{} belongs to a cluster with other hosts; list its brokers too, or choose a new directory",
+            directory.display()
+        )));
     }
+    for broker in &plan.brokers {
+        if existing.contains(&broker.host) {
+            check_existing(plan, broker, &brokers.join(&broker.host))?;
+        }
+    }
+    let removed_hosts = ids.unlisted(&plan.brokers);
+    ids.record(&plan.brokers, directory)?;
+    update_profile(plan, &removed_hosts, &directory.join("admin.toml"))?;
     let mut hosts = Vec::new();
     for broker in &plan.brokers {
         if !existing.contains(&broker.host) {
@@ -75,7 +92,28 @@ pub fn write_files(plan: &ClusterPlan, directory: &Path) -> Result<Created, Erro
     Ok(Created {
         is_new_cluster,
         hosts,
+        removed_hosts,
     })
+}
+
+/// Replaces the addresses in the profile if they include a removed broker. The operator's other changes stay.
+fn update_profile(plan: &ClusterPlan, removed_hosts: &[String], path: &Path) -> Result<(), Error> {
+    // The operator may keep the profile elsewhere.
+    if removed_hosts.is_empty() || !path.exists() {
+        return Ok(());
+    }
+    let profile = read(path)?;
+    let is_outdated = |line: &str| {
+        let addresses = stored_setting(line, "bootstrap").unwrap_or_default();
+        hosts_in(addresses).any(|host| removed_hosts.contains(&host))
+    };
+    let Some(line) = profile.lines().find(|line| is_outdated(line)) else {
+        return Ok(());
+    };
+    let updated = profile.replacen(line, plan.bootstrap_setting().trim_end(), 1);
+    let staging = staging_path(path)?;
+    write_private(&staging, &updated)?;
+    fs::rename(&staging, path).map_err(failed("write", path))
 }
 
 fn write_shared(plan: &ClusterPlan, directory: &Path) -> Result<(), Error> {
@@ -108,7 +146,7 @@ fn write_broker(
         ("corelog.toml", plan.configuration(broker)),
         ("install", plan.install_script(broker)),
     ];
-    if plan.brokers.first() == Some(broker) {
+    if broker.id == 1 {
         files.push(("admin.password", read(&shared.join("admin.password"))?));
     }
     if let Some(options) = &plan.secret_store_options {
@@ -122,25 +160,27 @@ fn write_broker(
 }
 
 /// Prevents two brokers with the same id, and brokers with different object stores.
-fn check_existing(plan: &ClusterPlan, host: &str, directory: &Path) -> Result<(), Error> {
-    let conflict = |reason: &str| {
-        Error::Usage(format!(
-            "{} {reason}; repeat the original arguments and list new brokers last, or choose a new directory",
-            directory.display()
-        ))
-    };
-    let Some(broker) = plan.brokers.iter().find(|broker| broker.host == host) else {
-        return Err(conflict("belongs to a broker that is not listed"));
-    };
+fn check_existing(
+    plan: &ClusterPlan,
+    broker: &PlannedBroker,
+    directory: &Path,
+) -> Result<(), Error> {
     let stored = read(&directory.join("corelog.toml"))?;
     let planned = plan.configuration(broker);
     for key in FIXED_SETTINGS {
-        let is_setting = |line: &&str| line.split(' ').next() == Some(key);
-        if stored.lines().find(is_setting) != planned.lines().find(is_setting) {
-            return Err(conflict(&format!("has another {key}")));
+        if stored_setting(&stored, key) != stored_setting(&planned, key) {
+            return Err(Error::Usage(format!(
+                "{} has another {key}; repeat the original options and zones, or choose a new directory",
+                directory.display()
+            )));
         }
     }
     Ok(())
+}
+
+/// An unused, hidden name beside `path`.
+fn staging_path(path: &Path) -> Result<PathBuf, Error> {
+    Ok(path.with_file_name(format!(".init-{}", random_hex::<8>("a file name")?)))
 }
 
 /// Creates `directory` with the files that `fill` writes. The rename fails if it has any content.
@@ -149,8 +189,7 @@ fn create_atomically(
     fill: impl FnOnce(&Path) -> Result<(), Error>,
 ) -> Result<(), Error> {
     let error = failed("create", directory);
-    let name = format!(".init-{}", random_hex::<8>("a directory name")?);
-    let staging = directory.with_file_name(name);
+    let staging = staging_path(directory)?;
     let mut builder = DirBuilder::new();
     builder.recursive(true).mode(0o700);
     builder.create(&staging).map_err(&error)?;

@@ -24,7 +24,7 @@ pub struct PlannedBroker {
 
 /// A cluster to set up. In a directory, `{host}` stands for the host of each broker.
 pub struct ClusterPlan {
-    /// The brokers. The first one creates the cluster.
+    /// The members. The one with the id 1 creates the cluster.
     pub brokers: Vec<PlannedBroker>,
     /// The ports of every broker.
     pub ports: Ports,
@@ -79,12 +79,17 @@ impl ClusterPlan {
     /// The operator's profile. Its paths are relative, so that the directory can be moved.
     pub(super) fn profile(&self) -> String {
         [
-            setting("bootstrap", addresses(&self.brokers, self.ports.kafka)),
+            self.bootstrap_setting(),
             setting("ca_file", "ca.pem"),
             setting("user", "admin"),
             setting("password_file", "admin.password"),
         ]
         .concat()
+    }
+
+    /// The line of the profile that names the brokers.
+    pub(super) fn bootstrap_setting(&self) -> String {
+        setting("bootstrap", addresses(&self.brokers, self.ports.kafka))
     }
 
     pub(super) fn configuration(&self, broker: &PlannedBroker) -> String {
@@ -163,6 +168,21 @@ fn expand(directory: &str, broker: &PlannedBroker) -> String {
 /// A line of TOML, which writes strings, integers and arrays as JSON does.
 fn setting(key: &str, value: impl Into<Value>) -> String {
     format!("{key} = {}\n", value.into())
+}
+
+/// The value of a line that [`setting`] has written, without its quotes.
+pub(super) fn stored_setting<'a>(text: &'a str, key: &str) -> Option<&'a str> {
+    let mut settings = text.lines().filter_map(|line| line.split_once('='));
+    let (_, value) = settings.find(|(name, _)| name.trim() == key)?;
+    Some(value.trim().trim_matches('"'))
+}
+
+/// The hosts of a list that [`addresses`] has written.
+pub(super) fn hosts_in(addresses: &str) -> impl Iterator<Item = String> {
+    let addresses = addresses
+        .split(',')
+        .filter_map(|item| item.rsplit_once(':'));
+    addresses.map(|(host, _)| host.trim().trim_matches(['[', ']']).to_owned())
 }
 
 fn address(host: &str, port: u16) -> String {
