@@ -3,6 +3,9 @@
 //! Payloads are not text, and never pass through this crate.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+#[cfg(feature = "keys")]
+pub mod keys;
+
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, ErrorKind, Read};
 use std::path::Path;

@@ -141,6 +141,8 @@ pub fn load_tls(settings: &TlsSettings) -> io::Result<TlsConfig> {
                 files.key_file.display()
             ))
         })?;
+        // ureq does not export the type of the key's format, so that has to come from its own parser.
+        let key = PrivateKey::from_der(key.kind(), files.load()?.1.secret_der()).to_owned();
         let chain = read_certificates(&files.chain_file)?;
         config = config.client_cert(Some(ClientCert::new_with_certs(&chain, key)));
     }

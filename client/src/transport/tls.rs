@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use corelog_text::keys;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -30,6 +31,30 @@ pub struct CertificateFiles {
     pub chain_file: PathBuf,
     /// A PEM file with the unencrypted private key.
     pub key_file: PathBuf,
+}
+
+impl CertificateFiles {
+    /// Reads the chain and the key.
+    pub(crate) fn load(
+        &self,
+    ) -> io::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
+        let key = read(&self.key_file)
+            .map_err(|error| pem_error(&self.key_file, "private key", &error))?;
+        let key = PrivateKeyDer::from_pem_slice(&key).map_err(|_| {
+            let file = self.key_file.display();
+            io::Error::other(format!(
+                "failed to load a private key from {file}: {}",
+                keys::NOT_PEM
+            ))
+        })?;
+        let chain = certificates(&self.chain_file)?;
+        let leaf = chain.first().map_or(&[][..], |leaf| leaf.as_ref());
+        keys::check_version(leaf)
+            .map_err(|error| io::Error::other(format!("{}: {error}", self.chain_file.display())))?;
+        let completed = keys::with_public_key(key.secret_der(), leaf);
+        let completed = completed.and_then(|der| PrivateKeyDer::try_from(der).ok());
+        Ok((chain, completed.unwrap_or(key)))
+    }
 }
 
 /// A loaded TLS configuration. Clones share the same configuration.
@@ -62,12 +87,10 @@ impl Tls {
         let config = match &settings.certificate {
             None => config.with_no_client_auth(),
             Some(files) => {
-                let key = read(&files.key_file).and_then(|pem| PrivateKeyDer::from_pem_slice(&pem));
-                let key = key.map_err(|error| pem_error(&files.key_file, "private key", &error))?;
-                let chain = certificates(&files.chain_file)?;
+                let (chain, key) = files.load()?;
                 let config = config.with_client_auth_cert(chain, key);
                 config.map_err(|error| {
-                    io::Error::other(format!("failed to use the certificate {} with the key {}: {error}; the certificate must be X.509 version 3 and match the key", files.chain_file.display(), files.key_file.display()))
+                    io::Error::other(format!("failed to use the certificate {} with the key {}: {error}; the key must match the certificate, and be ECDSA P-256 or P-384, Ed25519, or RSA", files.chain_file.display(), files.key_file.display()))
                 })?
             }
         };

@@ -425,6 +425,60 @@ fn certificates_and_secrets_may_be_saved_on_windows() {
 }
 
 #[test]
+fn ec_key_without_its_public_part_works_and_an_old_certificate_names_its_conversion() {
+    let shell = Shell::new(None);
+    shell.run(
+        "new() { openssl req -newkey ec -pkeyopt ec_paramgen_curve:$1 -noenc -subj $2 -keyout $3.key -out $3.pem ${@:4}; }
+         new P-256 /CN=ca ca -x509
+         issued='-x509 -CA ca.pem -CAkey ca.key -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:127.0.0.1'
+         new P-384 /CN=broker broker $issued
+         new P-256 /O=Shop/CN=app app $issued
+         for name in broker app; do
+           openssl ec -in $name.key -no_public -out $name.sec1
+           openssl pkcs8 -topk8 -nocrypt -in $name.sec1 -out $name.key
+         done
+         new P-256 /CN=old old
+         openssl x509 -req -in old.pem -CA ca.pem -CAkey ca.key -out v1.pem",
+    );
+    let file = |name: &str| shell.0.path().join(name).display().to_string();
+    let mut broker = Broker::new(Options::default()).unwrap();
+    broker.set_argument("--tls", "optional");
+    broker.set_argument("--tls-client-ca-file", &file("ca.pem"));
+    broker.set_argument("--tls-certificate-file", &file("broker.pem"));
+    broker.set_argument("--tls-key-file", &file("app.key"));
+    super::tls::assert_start_fails(&mut broker, "does not match");
+    broker.set_argument("--tls-key-file", &file("broker.key"));
+    broker.restart().unwrap();
+
+    let options = format!("--bootstrap {} --ca-file ca.pem", broker.kafka_address());
+    shell.run(&format!(
+        "corelog user create CN=app,O=Shop --no-password {options}"
+    ));
+    for key in ["app.key", "app.sec1"] {
+        let whoami =
+            format!("corelog whoami {options} --certificate-file app.pem --key-file {key}");
+        assert_eq!(shell.json(&whoami)[0]["user"], "CN=app,O=Shop");
+    }
+
+    // From version 3.2 on, OpenSSL issues only certificates of version 3.
+    if shell
+        .run("openssl x509 -in v1.pem -noout -text")
+        .contains("Version: 1")
+    {
+        let whoami = format!("corelog whoami {options} --key-file old.key --certificate-file");
+        let error = shell.fails(&format!("{whoami} v1.pem"), "older than X.509 version 3");
+        let conversion = error.split('`').nth(1).unwrap().replace("FILE", "v1.pem");
+        shell.run(&format!(
+            "{conversion} > v3.pem; corelog user create old --no-password {options}"
+        ));
+        assert_eq!(shell.json(&format!("{whoami} v3.pem"))[0]["user"], "old");
+        broker.kill9().unwrap();
+        broker.set_argument("--tls-certificate-file", &file("v1.pem"));
+        super::tls::assert_start_fails(&mut broker, "openssl x509 -in FILE");
+    }
+}
+
+#[test]
 fn credentials_are_not_sent_to_an_advertised_address_in_plaintext() {
     // The resolver maps this host to loopback, but the CLI does not recognize it as local.
     let secured = Setup::standalone()
