@@ -30,7 +30,7 @@ pub const REQUEST_BYTES: usize = CALLER_BYTES + PROOF_BYTES;
 pub const RESPONSE_BYTES: usize = 1 + 2 + 16 + 4 + PROOF_BYTES;
 
 /// The secret key shared by the brokers of a cluster.
-#[derive(Clone)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Secret([u8; 64]);
 
 impl fmt::Debug for Secret {
@@ -58,7 +58,7 @@ impl Secret {
     }
 
     /// Derives a key whose proofs are valid only in the TLS session that exported `binding`.
-    pub(crate) fn bound_to(&self, binding: &[u8]) -> Self {
+    fn bound_to(&self, binding: &[u8]) -> Self {
         let mut key = [0; 64];
         let derived = self.mac(b"session", &[binding]).finalize().into_bytes();
         key.iter_mut()
@@ -72,6 +72,55 @@ impl Secret {
         mac.update(role);
         parts.iter().for_each(|part| mac.update(part));
         mac
+    }
+}
+
+/// The secrets of one broker. It has a second one while the cluster secret is rotated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Secrets {
+    /// The secret with which the broker connects and signs.
+    pub current: Secret,
+    /// Another secret that it accepts.
+    pub other: Option<Secret>,
+}
+
+impl From<Secret> for Secrets {
+    fn from(current: Secret) -> Self {
+        Self {
+            current,
+            other: None,
+        }
+    }
+}
+
+impl Secrets {
+    /// All accepted secrets, the current one first.
+    pub fn accepted(&self) -> impl Iterator<Item = &Secret> {
+        std::iter::once(&self.current).chain(&self.other)
+    }
+
+    /// Whether a broker with these secrets and one with `peer` can each connect to the other.
+    pub fn work_with(&self, peer: &Self) -> bool {
+        let accepts = |server: &Self, client: &Self| {
+            server.accepted().any(|secret| *secret == client.current)
+        };
+        accepts(self, peer) && accepts(peer, self)
+    }
+
+    /// The secrets for the TLS session that exported `binding`.
+    pub(crate) fn bound_to(&self, binding: &[u8]) -> Self {
+        Self {
+            current: self.current.bound_to(binding),
+            other: self.other.as_ref().map(|other| other.bound_to(binding)),
+        }
+    }
+
+    /// The secret with which to [`accept`] a request: the one that it proves, or else the current one.
+    pub(crate) fn for_request(&self, nonce: [u8; 16], request: &[u8; REQUEST_BYTES]) -> &Secret {
+        let proven = self
+            .accepted()
+            .find(|secret| is_proven(secret, nonce, request));
+        proven.unwrap_or(&self.current)
     }
 }
 
@@ -275,6 +324,12 @@ pub fn accept(
     (response, caller)
 }
 
+fn is_proven(secret: &Secret, nonce: [u8; 16], request: &[u8; REQUEST_BYTES]) -> bool {
+    let (signed, proof) = request.split_at(CALLER_BYTES);
+    let expected = secret.mac(b"caller", &[&challenge(nonce), signed]);
+    expected.verify_slice(proof).is_ok()
+}
+
 fn verify_request(
     secret: &Secret,
     nonce: [u8; 16],
@@ -282,11 +337,10 @@ fn verify_request(
     cluster: ClusterId,
 ) -> Result<Caller, HandshakeError> {
     common_version(request)?;
-    let (signed, proof) = request.split_at(CALLER_BYTES);
-    let expected = secret.mac(b"caller", &[&challenge(nonce), signed]);
-    expected
-        .verify_slice(proof)
-        .map_err(|_| HandshakeError::Secret)?;
+    if !is_proven(secret, nonce, request) {
+        return Err(HandshakeError::Secret);
+    }
+    let (signed, _) = request.split_at(CALLER_BYTES);
     let core = CoreIndex(u16::from_le_bytes(read_array(signed, 49)));
     let caller = Caller {
         cluster: ClusterId(read_array(signed, 12)),
@@ -401,6 +455,30 @@ mod tests {
         // A joining broker learns the cluster id.
         let joined = run_handshake(&secret, &same, ClusterId::ZERO, |_| {});
         assert_eq!(joined, (Ok(caller(ClusterId::ZERO)), Ok((CLUSTER, SERVER))));
+    }
+
+    #[test]
+    fn only_neighboring_steps_of_a_rotation_work_together() {
+        let [old, new] = [b"old", b"new"].map(|text| Secret::new(text));
+        let both = |current: &Secret, other: &Secret| Secrets {
+            current: current.clone(),
+            other: Some(other.clone()),
+        };
+        let steps = [
+            old.clone().into(),
+            both(&old, &new),
+            both(&new, &old),
+            new.clone().into(),
+        ];
+        for (first, left) in steps.iter().enumerate() {
+            for (second, right) in steps.iter().enumerate() {
+                assert_eq!(
+                    left.work_with(right),
+                    first.abs_diff(second) <= 1,
+                    "{first} {second}"
+                );
+            }
+        }
     }
 
     #[test]

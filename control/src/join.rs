@@ -11,12 +11,13 @@ use corelog_metadata::{ApplyError, FeatureLevel, FeatureRange};
 use openraft::BasicNode;
 use openraft::async_runtime::WatchReceiver;
 use tokio::net::TcpListener;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::address_book::AddressBook;
 use crate::admission::{Admission, DUPLICATE_TIMEOUT};
 use crate::error::ControlError;
-use crate::handshake::{ConnectionKind, Secret};
+use crate::handshake::{ConnectionKind, Secrets};
 use crate::members::Members;
 use crate::network::Network;
 use crate::options::PeerOptions;
@@ -62,25 +63,25 @@ pub(crate) async fn listen(address: SocketAddr) -> Result<TcpListener, ControlEr
 ///
 /// # Errors
 /// [`ControlError::Unreachable`] if a handshake is rejected, which is not retriable.
-pub fn discover_cluster_id<'a>(
-    addresses: &'a [String],
+pub fn discover_cluster_id(
+    addresses: &[String],
     broker: BrokerId,
-    secret: &'a Secret,
+    secrets: watch::Receiver<Secrets>,
     tls: Option<ControlTls>,
     random_id: fn() -> [u8; 16],
-) -> BoxFuture<'a, Result<ClusterId, ControlError>> {
-    Box::pin(discover(addresses, broker, secret, tls, random_id))
+) -> BoxFuture<'_, Result<ClusterId, ControlError>> {
+    Box::pin(discover(addresses, broker, secrets, tls, random_id))
 }
 
 async fn discover(
     addresses: &[String],
     broker: BrokerId,
-    secret: &Secret,
+    secrets: watch::Receiver<Secrets>,
     tls: Option<ControlTls>,
     random_id: fn() -> [u8; 16],
 ) -> Result<ClusterId, ControlError> {
     let identity = Identity {
-        secret: secret.clone(),
+        secrets,
         tls,
         counters: Arc::default(),
         cluster: ClusterId::ZERO,

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use corelog_base::ids::{BrokerId, ClusterId, IncarnationId};
 use corelog_metadata::FeatureRange;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use crate::address_book::AddressBook;
 use crate::counters::FaultCounters;
-use crate::handshake::Secret;
+use crate::handshake::Secrets;
 use crate::inbound::Inbound;
 use crate::mirrored_file::StoreMirrors;
 use crate::rpc_client::Identity;
@@ -88,8 +88,8 @@ pub struct PeerOptions {
     pub listen: SocketAddr,
     /// The `host:port` that other brokers connect to.
     pub advertised: String,
-    /// The secret shared by all brokers of the cluster.
-    pub secret: Secret,
+    /// The cluster secrets for new connections.
+    pub secrets: watch::Receiver<Secrets>,
     /// `None` if TLS is off.
     pub tls: Option<ControlTls>,
     /// The cluster id.
@@ -108,7 +108,7 @@ pub struct PeerOptions {
 impl PeerOptions {
     pub(crate) fn identity(&self, broker: BrokerId, counters: &Arc<FaultCounters>) -> Identity {
         Identity {
-            secret: self.secret.clone(),
+            secrets: self.secrets.clone(),
             tls: self.tls.clone(),
             counters: Arc::clone(counters),
             cluster: self.cluster,

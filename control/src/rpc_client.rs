@@ -9,12 +9,12 @@ use std::time::Duration;
 use corelog_base::ids::{BrokerId, ClusterId, IncarnationId};
 use tokio::io::{AsyncWrite, BufWriter};
 use tokio::net::TcpStream;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
 use crate::address_book::AddressBook;
 use crate::counters::FaultCounters;
-use crate::handshake::{Caller, ConnectionKind, Secret};
+use crate::handshake::{Caller, ConnectionKind, Secrets};
 use crate::rpc::{Request, Response, decode, encode, read_frame, write_frame};
 use crate::stream::{ControlTls, Stream};
 use crate::transport::{Negotiation, report_peer_handshake};
@@ -28,7 +28,7 @@ const QUEUED_REQUESTS_MAX: usize = 1_024;
 /// The identity and credentials that this broker presents to peers.
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {
-    pub(crate) secret: Secret,
+    pub(crate) secrets: watch::Receiver<Secrets>,
     pub(crate) tls: Option<ControlTls>,
     pub(crate) counters: Arc<FaultCounters>,
     pub(crate) cluster: ClusterId,
@@ -42,7 +42,7 @@ pub(crate) struct Identity {
 impl Identity {
     pub(crate) fn negotiation(&self) -> Negotiation {
         Negotiation {
-            secret: self.secret.clone(),
+            secrets: self.secrets.borrow().clone(),
             tls: self
                 .tls
                 .as_ref()

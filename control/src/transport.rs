@@ -16,7 +16,7 @@ use corelog_base::ids::{BrokerId, ClusterId};
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::rustls::{self, AlertDescription, ClientConfig, InvalidMessage, ServerConfig};
 
-use crate::handshake::{self, Caller, HandshakeError, Secret};
+use crate::handshake::{self, Caller, HandshakeError, Secrets};
 
 /// The first byte that a TLS client sends (RFC 8446, 5.1). No Kafka, HTTP or peer request starts with it.
 pub const TLS_FIRST_BYTE: u8 = 22;
@@ -60,8 +60,8 @@ pub trait Transport: Sized {
 /// The inputs for authenticating one connection.
 #[derive(Debug)]
 pub struct Negotiation {
-    /// The cluster secret.
-    pub secret: Secret,
+    /// The cluster secrets.
+    pub secrets: Secrets,
     /// `None` if TLS is off.
     pub tls: Option<PeerTls>,
     /// Must be random.
@@ -93,15 +93,15 @@ impl Negotiation {
                 .connect_tls(config, name)
                 .await
                 .map_err(explain_plaintext_response)?;
-            self.secret = self.secret.bound_to(&binding);
+            self.secrets = self.secrets.bound_to(&binding);
         }
-        let request = handshake::request(&self.secret, &challenge, caller, self.nonce);
+        let request = handshake::request(&self.secrets.current, &challenge, caller, self.nonce);
         let request = request.map_err(io::Error::other)?;
         let sent = transport.send(&request).await;
         let mut response = [0; handshake::RESPONSE_BYTES];
         // If the server has rejected the certificate and closed the connection, its alert is the more useful error.
         transport.receive(&mut response).await.and(sent)?;
-        let confirmed = handshake::confirm(&self.secret, &challenge, &request, &response);
+        let confirmed = handshake::confirm(&self.secrets.current, &challenge, &request, &response);
         let (cluster, broker) = confirmed.map_err(io::Error::other)?;
         Ok((transport, cluster, broker))
     }
@@ -123,7 +123,7 @@ impl Negotiation {
             Some(tls) if is_tls => {
                 let binding;
                 (transport, binding) = transport.accept_tls(tls.server).await?;
-                self.secret = self.secret.bound_to(&binding);
+                self.secrets = self.secrets.bound_to(&binding);
                 None
             }
             Some(tls) => tls.is_required.then_some(HandshakeError::TlsRequired),
@@ -133,7 +133,10 @@ impl Negotiation {
         transport.receive(&mut request).await?;
         let (response, caller) = match mismatch {
             Some(error) => (handshake::reject(error), Err(error)),
-            None => handshake::accept(&self.secret, self.nonce, &request, cluster, broker),
+            None => {
+                let secret = self.secrets.for_request(self.nonce, &request);
+                handshake::accept(secret, self.nonce, &request, cluster, broker)
+            }
         };
         debug_assert!(
             caller.is_err() || is_tls || !is_tls_required,

@@ -66,7 +66,7 @@ fn options(node: &Node, join: Option<&Node>) -> (ControlOptions, mpsc::Receiver<
         tls: None,
         listen: node.address,
         advertised: node.address.to_string(),
-        secret: Secret::new(b"secret"),
+        secrets: tokio::sync::watch::channel(Secret::new(b"secret").into()).1,
         cluster: CLUSTER,
         incarnation: IncarnationId(random_id()),
         seeds: join.iter().map(|first| first.address.to_string()).collect(),
@@ -490,7 +490,7 @@ async fn wrong_secret_is_rejected_with_a_reason() {
             discover_cluster_id(
                 &addresses,
                 BrokerId(2),
-                &Secret::new(secret),
+                tokio::sync::watch::channel(Secret::new(secret).into()).1,
                 None,
                 random_id,
             )

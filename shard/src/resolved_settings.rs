@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use corelog_engine::controller::StartupConfig;
 use corelog_engine::ids::BrokerId;
-use corelog_net::http::payloads::UrlSigner;
 use corelog_store::Store;
 
 use crate::resources::Resources;
@@ -48,8 +47,6 @@ pub struct ResolvedSettings {
     pub initial_tls: Arc<TlsState>,
     /// The identity presented to other brokers, or `None` for a standalone broker.
     pub peers: Option<PeerIdentity>,
-    /// Signs the URLs of large payloads.
-    pub url_signer: UrlSigner,
     /// The last known controller. Cores only read it.
     pub controller_id: Arc<KnownController>,
     /// Faults that the control plane has detected.

@@ -7,6 +7,7 @@ mod auto;
 mod cpus;
 mod list;
 mod listeners;
+pub(crate) mod secret_file;
 mod object_store;
 mod resources;
 mod schema_registry;

@@ -31,6 +31,7 @@ use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{Fetch, Request, RequestId, RequestResult};
 use corelog_engine::share::ShareAction;
 use corelog_engine::time::{Monotonic, Now};
+use corelog_net::http::payloads::UrlSigner;
 use corelog_net::kafka::share_pace::SavedPaces;
 use corelog_net::peer::drives::DriveCommand;
 use corelog_runtime::channel::{LocalReply, Reply, SendError, Sender, reply};
@@ -263,6 +264,17 @@ impl Shard {
     pub fn lacks_operator(&self) -> bool {
         self.context.settings.startup.requires_authentication()
             && !self.image(|image| image.registry().has_operator())
+    }
+
+    /// Signs the URLs of large payloads. Every broker of a cluster serves the URLs of the others.
+    pub fn url_signer(&self) -> UrlSigner {
+        let purpose = format!("payload URLs of {}", self.settings().cluster);
+        let secrets = &self.tls().state().secrets;
+        let signer = UrlSigner::new(&secrets.current.derive(purpose.as_bytes()));
+        match &secrets.other {
+            Some(other) => signer.accepting(&other.derive(purpose.as_bytes())),
+            None => signer,
+        }
     }
 
     /// Whether the image may be missing revocations, because the control lease has ended.

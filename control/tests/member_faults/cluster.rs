@@ -145,7 +145,7 @@ impl Launch {
             advertised: self.address.to_string(),
             seeds: self.seeds.clone(),
             cluster: ClusterId([1; 16]),
-            secret: Secret::new(b"faults"),
+            secrets: tokio::sync::watch::channel(Secret::new(b"faults").into()).1,
             incarnation: IncarnationId(unique_id()),
             random_id: unique_id,
             inbound,

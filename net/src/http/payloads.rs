@@ -26,12 +26,28 @@ const GRANT_BYTES: usize = 1 + 4 + 16 + 8 + 32 + 8;
 
 /// Signs and verifies tokens with HMAC-SHA-256.
 #[derive(Clone, Debug)]
-pub struct UrlSigner(hmac::Key);
+pub struct UrlSigner {
+    key: hmac::Key,
+    /// A key whose tokens are also accepted.
+    other_key: Option<hmac::Key>,
+}
 
 impl UrlSigner {
     /// Creates a signer. Brokers with the same `key` accept each other's tokens.
     pub fn new(key: &[u8]) -> Self {
-        Self(hmac::Key::new(hmac::HMAC_SHA256, key))
+        Self {
+            key: hmac::Key::new(hmac::HMAC_SHA256, key),
+            other_key: None,
+        }
+    }
+
+    /// Also accepts the tokens of the signer with `key`.
+    #[must_use]
+    pub fn accepting(self, key: &[u8]) -> Self {
+        Self {
+            other_key: Some(Self::new(key).key),
+            ..self
+        }
     }
 
     /// Returns the URL of a grant. `origin` is a scheme and an authority, such as `https://host:8080`.
@@ -42,7 +58,7 @@ impl UrlSigner {
         token.put_u64(grant.size);
         token.put_slice(&grant.sha256);
         token.put_u64(grant.expires_at_ms);
-        let signature = hmac::sign(&self.0, &token);
+        let signature = hmac::sign(&self.key, &token);
         token.put_slice(signature.as_ref());
         format!(
             "{origin}{SIGNED_PATH_PREFIX}{}",
@@ -69,7 +85,8 @@ impl UrlSigner {
     fn decode(&self, token: &str, direction: Direction) -> Option<Grant> {
         let token = URL_SAFE_NO_PAD.decode(token).ok()?;
         let (mut fields, signature) = token.split_at_checked(GRANT_BYTES)?;
-        hmac::verify(&self.0, fields, signature).ok()?;
+        let mut keys = std::iter::once(&self.key).chain(&self.other_key);
+        keys.find(|key| hmac::verify(key, fields, signature).is_ok())?;
         (fields.get_u8() == direction as u8).then(|| {
             let tenant = fields.get_u32();
             let id = fields.get_u128();

@@ -35,7 +35,7 @@ security:
   # TLS for clients and between brokers, and authentication. Without it, everyone who can connect is an operator.
   enabled: true
   # Names of existing Secrets. The chart generates each one whose name is empty.
-  # Key `secret`: at least 16 characters, with which the brokers authenticate each other.
+  # Key `secret`: at least 16 characters, with which the brokers authenticate each other. See docs/security.md for its rotation.
   clusterSecret: ""
   # Keys `username` (admin) and `password`.
   operatorSecret: ""

@@ -12,7 +12,6 @@ use corelog_engine::ids::{BrokerId, CoreIndex, IncarnationId};
 use corelog_engine::metadata::{Address, ClusterSetting, Config, FeatureRange};
 use corelog_engine::tenant::INITIAL_OPERATOR;
 use corelog_net::endpoint::{Endpoint, ListenerAddress};
-use corelog_net::http::payloads::UrlSigner;
 use corelog_net::kafka::{EXTERNAL_LISTENER, NODE_LISTENERS, NODE_STRIDE};
 use corelog_runtime::channel::{SendError, Sender, bounded, deferrable, reply};
 use corelog_runtime::{
@@ -250,11 +249,7 @@ impl Broker {
         {
             return Err(stranded_objects(&directory));
         }
-        let peer_host = options
-            .cluster
-            .as_ref()
-            .map(|cluster| cluster.advertised_host.clone());
-        let certificates = CertificateReloader::start(&options.settings, peer_host)
+        let certificates = CertificateReloader::start(&options.settings, options.cluster.as_ref())
             .map_err(|error| BrokerError::new("failed to configure TLS", error))?;
         let password_file = optional_path(&options.settings.initial_operator_password_file);
         let operator_credentials = password_file
@@ -767,7 +762,7 @@ fn open_directory(
     let find_cluster = seeded.map(|cluster| {
         move || {
             let tls = certificates.for_control_plane();
-            support::find_cluster(&cluster.seed_brokers, broker, &cluster.secret, tls)
+            support::find_cluster(&cluster.seed_brokers, broker, certificates.secrets(), tls)
         }
     });
     let find_cluster = find_cluster.as_ref().map(|find| find as FindCluster<'_>);
@@ -847,11 +842,11 @@ fn support_options(
     }
     let peers = options.cluster.as_ref().map(|cluster| PeerSettings {
         identity: PeerIdentity {
-            secret: cluster.secret.clone(),
             cluster: directory.cluster(),
             broker,
             incarnation,
         },
+        secrets: certificates.secrets(),
         tls: certificates.for_control_plane(),
         listen: cluster.listen,
         advertised: Endpoint {
@@ -952,15 +947,6 @@ fn resolve_settings(
         resources,
         inbox_bulk_messages: options.inbox_bulk_messages,
         initial_tls: certificates.current(),
-        // Every broker of a cluster serves the URLs of the others.
-        url_signer: match &options.cluster {
-            Some(cluster) => UrlSigner::new(
-                &cluster
-                    .secret
-                    .derive(format!("payload URLs of {}", directory.cluster()).as_bytes()),
-            ),
-            None => UrlSigner::new(&[random_id(), random_id()].concat()),
-        },
         peers: None,
         store: None,
         schema_relay: None,

@@ -33,7 +33,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
 
-use corelog_control::handshake::Secret;
+use corelog_control::handshake::Secrets;
 use corelog_control::{
     AppliedIndex, AppliedRecord, Control, ControlError, ControlOptions, ControlTls, FaultCounters,
     Inbound, PeerOptions, Subscription,
@@ -134,6 +134,8 @@ pub struct SupportOptions {
 pub struct PeerSettings {
     /// The identity that this broker presents to its peers.
     pub identity: PeerIdentity,
+    /// The cluster secrets in use.
+    pub secrets: watch::Receiver<Secrets>,
     /// `None` if TLS is off.
     pub tls: Option<ControlTls>,
     /// The control plane's listen address.
@@ -313,7 +315,7 @@ async fn open_control(
     control_options.peers = options.peers.as_ref().map(|peers| PeerOptions {
         listen: peers.listen,
         advertised: peers.advertised.clone(),
-        secret: peers.identity.secret.clone(),
+        secrets: peers.secrets.clone(),
         tls: peers.tls.clone(),
         cluster: peers.identity.cluster,
         incarnation: peers.identity.incarnation,
@@ -419,7 +421,7 @@ async fn decide_with_retry<T: Send + 'static>(
 pub fn find_cluster(
     seed_brokers: &[String],
     broker: BrokerId,
-    secret: &Secret,
+    secrets: watch::Receiver<Secrets>,
     tls: Option<ControlTls>,
 ) -> io::Result<ClusterId> {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -428,7 +430,7 @@ pub fn find_cluster(
     let cluster_id = runtime.block_on(corelog_control::discover_cluster_id(
         seed_brokers,
         broker,
-        secret,
+        secrets,
         tls,
         random_id,
     ));

@@ -1,16 +1,13 @@
 //! Validates the address settings and resolves the addresses to bind.
 
-use std::fs;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
-use corelog_control::handshake::Secret;
+use corelog_control::handshake::Secrets;
 use corelog_net::endpoint::{Endpoint, ListenerAddress};
 
+use super::secret_file::SecretFile;
 use super::{AuthenticationMode, Settings, SettingsError, TlsMode};
-
-/// Minimum length of the cluster secret.
-const SECRET_BYTES_MIN: usize = 16;
 
 /// How often `create_cluster` tries each seed broker. The network of a new container may not be ready at once.
 const SEED_PROBES: usize = 3;
@@ -37,8 +34,8 @@ pub struct ClusterOptions {
     /// Control plane addresses (`host:port`) of the seed brokers. Empty for the first broker of a
     /// cluster. Also used to find members whose addresses changed.
     pub seed_brokers: Vec<String>,
-    /// The shared secret that authenticates brokers to each other.
-    pub secret: Secret,
+    /// The secrets that authenticate brokers to each other, as they were at the start.
+    pub secrets: Secrets,
 }
 
 /// The key and the value of a setting.
@@ -112,27 +109,13 @@ impl Settings {
             };
         }
         let listener = self.peer_listener()?;
-        let path = self.cluster_secret_file.display();
-        let secret = fs::read(&self.cluster_secret_file).map_err(|error| {
-            SettingsError::invalid(format!(
-                "failed to read cluster_secret_file = {path}: {error}; peer_listen requires a \
-                 shared secret to authenticate brokers"
-            ))
-        })?;
-        // A secret may also consist of random bytes, which are not text.
-        let text = corelog_text::read(&*secret, corelog_text::FILE_BYTES_MAX);
-        let secret = text.map_or(secret, String::into_bytes);
-        if secret.trim_ascii().len() < SECRET_BYTES_MIN {
-            return Err(SettingsError::invalid(format!(
-                "the secret in cluster_secret_file = {path} is too short; use at least \
-                 {SECRET_BYTES_MIN} characters"
-            )));
-        }
+        let secrets = SecretFile::read(&self.cluster_secret_file).secrets();
+        let secrets = secrets.map_err(SettingsError::invalid)?;
         Ok(Some(ClusterOptions {
             listen: listener.bind,
             advertised_host: listener.advertised.host,
             seed_brokers: self.seeds_to_join()?,
-            secret: Secret::new(&secret),
+            secrets,
         }))
     }
 

@@ -1,16 +1,17 @@
-//! Builds the rustls configurations from PEM files, and rebuilds them when the files change.
+//! Builds the rustls configurations from PEM files, and reloads them and the cluster secrets when their files change.
 //!
 //! Invariants:
 //! 1. A configuration is replaced only by one whose certificate, key and CAs are valid together.
-//! 2. A change is applied once two consecutive polls read the same contents, so files need not be replaced atomically.
-//! 3. Errors never quote the contents of a file.
+//! 2. Errors never quote the contents of a file.
 
 use std::fmt::Display;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use corelog_control::handshake::{Secret, Secrets};
 use corelog_control::transport::PeerTls;
+use corelog_text::keys;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
@@ -24,7 +25,11 @@ use x509_cert::Certificate;
 use x509_cert::der::Decode;
 use x509_cert::time::Validity;
 
-use crate::settings::{ClientAuth, PeerTlsMode, Settings, TlsMode, optional_path};
+pub use super::watched::FileStatus;
+use super::watched::{Files, Watched};
+use crate::randomness::random_id;
+use crate::settings::secret_file::SecretFile;
+use crate::settings::{ClientAuth, ClusterOptions, PeerTlsMode, Settings, TlsMode, optional_path};
 
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
@@ -45,6 +50,10 @@ pub struct TlsState {
     pub client: Loaded<ListenerTls>,
     /// For connections between brokers.
     pub peer: Loaded<PeerTls>,
+    /// The cluster secrets. A standalone broker has a random one.
+    pub secrets: Secrets,
+    /// The state of their file.
+    pub secrets_status: FileStatus,
 }
 
 /// The TLS configuration of the client listeners.
@@ -65,28 +74,42 @@ pub struct Loaded<T> {
     pub status: FileStatus,
 }
 
-/// The metrics of one configuration.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct FileStatus {
-    /// The earliest expiry in each certificate file in use, by setting, in seconds since the Unix epoch.
-    pub expiries: Vec<(&'static str, u64)>,
-    /// How often changed files were applied.
-    pub reloads: u64,
-    /// How often changed files were rejected.
-    pub reload_failures: u64,
-    /// Whether the files on disk were rejected.
-    pub is_stale: bool,
+/// The TLS files and the secret file of a broker. The methods block on file I/O.
+pub struct TlsFiles {
+    client: Option<Watched<FileSet, ListenerTls>>,
+    peer: Option<Watched<FileSet, PeerTls>>,
+    secrets: SecretSource,
 }
 
-/// The TLS files of a broker. The methods block on file I/O.
-pub struct TlsFiles {
-    client: Option<Watched<ListenerTls>>,
-    peer: Option<Watched<PeerTls>>,
+enum SecretSource {
+    File(Watched<SecretFile, Secrets>),
+    /// The broker is standalone, or has read its secrets from a pipe.
+    Fixed(Secrets),
+}
+
+impl SecretSource {
+    fn load(path: &Path, cluster: Option<&ClusterOptions>) -> Result<Self, String> {
+        Ok(match cluster {
+            Some(_) if path.is_file() => {
+                Self::File(Watched::load(SecretFile::read(path), SecretFile::secrets)?)
+            }
+            Some(cluster) => Self::Fixed(cluster.secrets.clone()),
+            None => Self::Fixed(Secret::new(&[random_id(), random_id()].concat()).into()),
+        })
+    }
+}
+
+impl Files for SecretFile {
+    const NAME: &'static str = "cluster secrets";
+
+    fn read_again(&self) -> Self {
+        Self::read(&self.path)
+    }
 }
 
 impl TlsFiles {
-    /// Loads the files. `peer_host` is the host advertised to other brokers, or `None` for a standalone broker.
-    pub fn load(settings: &Settings, peer_host: Option<String>) -> Result<Self, String> {
+    /// Loads the files. `cluster` is `None` for a standalone broker.
+    pub fn load(settings: &Settings, cluster: Option<&ClusterOptions>) -> Result<Self, String> {
         let has_certificate = optional_path(&settings.tls_certificate_file).is_some();
         if has_certificate && settings.tls == TlsMode::Off {
             tracing::warn!(
@@ -95,18 +118,18 @@ impl TlsFiles {
         }
         let has_peer_certificate =
             has_certificate || optional_path(&settings.peer_tls_certificate_file).is_some();
-        if peer_host.is_some() && has_peer_certificate && settings.peer_tls == PeerTlsMode::Off {
+        if cluster.is_some() && has_peer_certificate && settings.peer_tls == PeerTlsMode::Off {
             tracing::warn!("connections between brokers are not encrypted: peer_tls = off");
         }
-        Self::read(settings, peer_host)
+        Self::read(settings, cluster)
     }
 
     /// Checks that [`Self::load`] would succeed now.
-    pub fn check(settings: &Settings, peer_host: Option<String>) -> Result<(), String> {
-        Self::read(settings, peer_host).map(drop)
+    pub fn check(settings: &Settings, cluster: Option<&ClusterOptions>) -> Result<(), String> {
+        Self::read(settings, cluster).map(drop)
     }
 
-    fn read(settings: &Settings, peer_host: Option<String>) -> Result<Self, String> {
+    fn read(settings: &Settings, cluster: Option<&ClusterOptions>) -> Result<Self, String> {
         settings.check_tls().map_err(|error| error.to_string())?;
         let mode = settings.tls;
         let client_auth = settings.tls_client_auth;
@@ -125,27 +148,44 @@ impl TlsFiles {
         let client = client_pair.map(|(certificate, key)| {
             let ca = file("tls_client_ca_file", &settings.tls_client_ca_file);
             let build = move |files: &FileSet| files.listener_config(mode, client_auth);
-            Watched::load(certificate, key, ca, Box::new(build))
+            Watched::load(
+                FileSet {
+                    certificate,
+                    key,
+                    ca,
+                },
+                build,
+            )
         });
         let peer_host = if peer_mode == PeerTlsMode::Off {
             None
         } else {
-            peer_host
+            cluster.map(|cluster| cluster.advertised_host.clone())
         };
         let peer = peer_pair.zip(peer_host).map(|((certificate, key), host)| {
             let ca = file("peer_tls_ca_file", &settings.peer_tls_ca_file);
             let build = move |files: &FileSet| files.peer_config(peer_mode, &host);
-            Watched::load(certificate, key, ca, Box::new(build))
+            Watched::load(
+                FileSet {
+                    certificate,
+                    key,
+                    ca,
+                },
+                build,
+            )
         });
         Ok(Self {
             client: client.transpose()?,
             peer: peer.transpose()?,
+            secrets: SecretSource::load(&settings.cluster_secret_file, cluster)?,
         })
     }
 
-    /// Whether TLS is off for both clients and brokers.
+    /// Whether there is no file to reload.
     pub fn is_empty(&self) -> bool {
-        self.client.is_none() && self.peer.is_none()
+        self.client.is_none()
+            && self.peer.is_none()
+            && matches!(self.secrets, SecretSource::Fixed(_))
     }
 
     /// Reads the files again, and returns whether the state changed.
@@ -155,91 +195,34 @@ impl TlsFiles {
             .as_mut()
             .is_some_and(|files| files.poll("client"));
         let peer = self.peer.as_mut().is_some_and(|files| files.poll("peer"));
-        client || peer
+        let secrets = match &mut self.secrets {
+            SecretSource::File(file) => file.poll("secret"),
+            SecretSource::Fixed(_) => false,
+        };
+        client || peer || secrets
     }
 
     /// The configurations from the last valid files.
     pub fn state(&self) -> Arc<TlsState> {
+        let (secrets, secrets_status) = match &self.secrets {
+            SecretSource::File(file) => (file.config.clone(), file.status.clone()),
+            SecretSource::Fixed(secrets) => (secrets.clone(), FileStatus::default()),
+        };
         Arc::new(TlsState {
+            secrets,
+            secrets_status,
             client: loaded(self.client.as_ref()),
             peer: loaded(self.peer.as_ref()),
         })
     }
 }
 
-fn loaded<T: Clone>(watched: Option<&Watched<T>>) -> Loaded<T> {
+fn loaded<T: Clone>(watched: Option<&Watched<FileSet, T>>) -> Loaded<T> {
     Loaded {
         config: watched.map(|watched| watched.config.clone()),
         status: watched
             .map(|watched| watched.status.clone())
             .unwrap_or_default(),
-    }
-}
-
-type Build<T> = Box<dyn Fn(&FileSet) -> Result<T, String> + Send>;
-
-/// A configuration that follows its files.
-struct Watched<T> {
-    config: T,
-    status: FileStatus,
-    build: Build<T>,
-    last_read: FileSet,
-    /// Whether `last_read` has been neither applied nor rejected.
-    is_new: bool,
-}
-
-impl<T> Watched<T> {
-    fn load(
-        certificate: PemFile,
-        key: PemFile,
-        ca: Option<PemFile>,
-        build: Build<T>,
-    ) -> Result<Self, String> {
-        let files = FileSet {
-            certificate,
-            key,
-            ca,
-        };
-        Ok(Self {
-            config: build(&files)?,
-            status: FileStatus {
-                expiries: files.expiries(),
-                ..FileStatus::default()
-            },
-            build,
-            last_read: files,
-            is_new: false,
-        })
-    }
-
-    fn poll(&mut self, listener: &str) -> bool {
-        let files = self.last_read.read_again();
-        if files != self.last_read {
-            self.last_read = files;
-            self.is_new = true;
-            return false;
-        }
-        let is_new = std::mem::take(&mut self.is_new);
-        // Rejected files are retried, because a certificate may not have been valid yet.
-        if !is_new && !self.status.is_stale {
-            return false;
-        }
-        match (self.build)(&files) {
-            Ok(config) => {
-                tracing::info!(listener, "reloaded the TLS certificates");
-                self.config = config;
-                self.status.expiries = files.expiries();
-                self.status.reloads += 1;
-                self.status.is_stale = false;
-            }
-            Err(error) if is_new => {
-                tracing::error!(listener, %error, "failed to reload the TLS certificates; keeping the previous ones");
-                self.status.reload_failures += 1;
-                self.status.is_stale = true;
-            }
-            Err(_) => return false,
-        }
-        true
     }
 }
 
@@ -251,7 +234,9 @@ struct FileSet {
     ca: Option<PemFile>,
 }
 
-impl FileSet {
+impl Files for FileSet {
+    const NAME: &'static str = "TLS certificates";
+
     fn read_again(&self) -> Self {
         let read = |file: &PemFile| PemFile::read(file.setting, &file.path);
         Self {
@@ -267,9 +252,12 @@ impl FileSet {
             .filter_map(|file| Some((file.setting, file.earliest_expiry()?)))
             .collect()
     }
+}
 
+impl FileSet {
     fn identity(&self) -> Result<Arc<CertifiedKey>, String> {
         let chain = self.certificate.certificates()?;
+        keys::check_version(&chain[0]).map_err(|error| self.certificate.error(error))?;
         if let Some(Validity {
             not_before,
             not_after,
@@ -284,19 +272,23 @@ impl FileSet {
                     .error(format!("valid only from {not_before} to {not_after}")));
             }
         }
-        let key = PrivateKeyDer::from_pem_slice(self.key.contents()?).map_err(|_| {
-            self.key
-                .error("expected an unencrypted private key in PEM format")
-        })?;
-        match CertifiedKey::from_der(chain, key, &provider()) {
+        let key = PrivateKeyDer::from_pem_slice(self.key.contents()?);
+        let key = key.map_err(|_| self.key.error(keys::NOT_PEM))?;
+        let completed = keys::with_public_key(key.secret_der(), &chain[0]);
+        let completed = completed.and_then(|der| PrivateKeyDer::try_from(der).ok());
+        let is_completed = completed.is_some();
+        let certificate = self.certificate.path.display();
+        let mismatch = || {
+            self.key.error(format!(
+                "does not match the first certificate in {certificate}"
+            ))
+        };
+        match CertifiedKey::from_der(chain, completed.unwrap_or(key), &provider()) {
             Ok(identity) => Ok(Arc::new(identity)),
-            Err(rustls::Error::InconsistentKeys(_)) => {
-                let certificate = self.certificate.path.display();
-                Err(self.key.error(format!(
-                    "does not match the first certificate in {certificate}"
-                )))
-            }
+            Err(rustls::Error::InconsistentKeys(_)) => Err(mismatch()),
             Err(rustls::Error::InvalidCertificate(error)) => Err(self.certificate.error(error)),
+            // The public key from the certificate is not that of the private key.
+            Err(_) if is_completed => Err(mismatch()),
             Err(_) => Err(self
                 .key
                 .error("expected ECDSA P-256 or P-384, Ed25519, or RSA with 2048 to 4096 bits")),

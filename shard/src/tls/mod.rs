@@ -9,6 +9,7 @@ pub mod files;
 pub mod listener;
 pub mod peer;
 mod pending;
+mod watched;
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corelog_control::handshake::{Caller, ConnectionKind, Secret};
+use corelog_control::handshake::{Caller, ConnectionKind};
 use corelog_control::transport::{
     BINDING_LABEL, ChannelBinding, Negotiation, Outcome, Transport, report_peer_handshake,
 };
@@ -25,8 +25,6 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The identity that this broker presents to its peers.
 #[derive(Clone, Debug)]
 pub struct PeerIdentity {
-    /// The shared cluster secret.
-    pub secret: Secret,
     /// The cluster ID.
     pub cluster: ClusterId,
     /// The broker ID.
@@ -54,7 +52,7 @@ pub(crate) async fn connect(
         slot: None,
         has_received: None,
     };
-    let result = Box::pin(negotiation(core, identity).connect(transport, host, &caller)).await;
+    let result = Box::pin(negotiation(core).connect(transport, host, &caller)).await;
     report(
         core,
         &host,
@@ -76,8 +74,7 @@ pub(crate) async fn accept(
         slot: Some(&slot),
         has_received: Some(&has_received),
     };
-    let handshake =
-        negotiation(core, identity).accept(transport, identity.cluster, identity.broker);
+    let handshake = negotiation(core).accept(transport, identity.cluster, identity.broker);
     let result = slot.run(CONNECT_TIMEOUT, Box::pin(handshake)).await;
     match result.map(|(transport, caller)| (transport.stream, caller.kind)) {
         // The port checks of other brokers close the connection without starting a handshake.
@@ -88,10 +85,11 @@ pub(crate) async fn accept(
     }
 }
 
-fn negotiation(core: &CoreTls, identity: &PeerIdentity) -> Negotiation {
+fn negotiation(core: &CoreTls) -> Negotiation {
+    let state = core.state();
     Negotiation {
-        secret: identity.secret.clone(),
-        tls: core.state().peer.config.clone(),
+        secrets: state.secrets.clone(),
+        tls: state.peer.config.clone(),
         nonce: random_id(),
     }
 }

@@ -89,15 +89,11 @@ fn unusable_files_and_rejected_certificates_degrade_a_working_cluster() {
 
     // These files are valid together, but the other brokers do not trust their CA.
     install("c", &Authority::new().unwrap());
-    let secret = fs::read(zones.secret_file().unwrap()).unwrap();
-    fs::write(
-        zones.secret_file().unwrap(),
-        "the secret of a different cluster",
-    )
-    .unwrap();
-    wait_for_health(observer, 3, "no longer has the secret");
     wait_for_health(observer, 3, "broker 3 cannot reconnect to broker");
     install("c", &authority);
+    let secret = fs::read(zones.secret_file().unwrap()).unwrap();
+    fs::write(zones.secret_file().unwrap(), "short").unwrap();
+    wait_for_health(observer, 3, "is too short");
     fs::write(zones.secret_file().unwrap(), secret).unwrap();
     wait_for_health(observer, 0, "healthy");
 }

@@ -9,6 +9,7 @@ mod hot_keys;
 mod kafka_conformance;
 mod listeners;
 mod peer_tls;
+mod cluster_secret;
 mod third_party_clients;
 mod tls;
 mod tenants;

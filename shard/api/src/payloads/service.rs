@@ -306,7 +306,7 @@ impl<'a> Payloads<'a> {
                 sha256,
                 expires_at_ms,
             };
-            self.service.shard.settings().url_signer.url(origin, &grant)
+            self.service.shard.url_signer().url(origin, &grant)
         })
     }
 

@@ -1,6 +1,6 @@
 //! Finds the conditions under which the next start of this broker, or its next connection to another, would fail.
 //!
-//! A running broker keeps its configuration, secrets and connections, so it works on after these have become unusable. The
+//! A running broker keeps its configuration, its last valid files and its connections, so it works on after these have become unusable. The
 //! checks repeat the steps of a start that have no side effects.
 //!
 //! Invariants:
@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_control::Control;
+use corelog_control::handshake::Secrets;
 use corelog_engine::controller::last_replicas;
 use corelog_engine::drive::{DriveIndex, DriveState};
 use corelog_engine::ids::BrokerId;
@@ -130,10 +131,11 @@ async fn reject_undrained(
 
 impl Preflight {
     /// Returns the settings of the next start, or its first error. Blocks. `store_directory` is what a start with the default
-    /// object store needs, relative to the drive.
+    /// object store needs, relative to the drive. `secrets` are those in use, unless the broker is standalone.
     fn check(
         &self,
         drives: &Drives,
+        secrets: Option<&Secrets>,
         store_directory: Option<PathBuf>,
         checks_store: bool,
     ) -> Result<StartSettings, String> {
@@ -149,13 +151,14 @@ impl Preflight {
                 settings.broker_id, running.settings.broker_id
             ));
         }
-        let fingerprint = |start: &StartSettings| {
-            start
-                .cluster
-                .as_ref()
-                .map(|cluster| cluster.secret.derive(b"comparison"))
+        // The running broker reloads its own file, so that one agrees with the secrets in use a moment later.
+        let has_secrets = |secrets: &Secrets| {
+            next.cluster.as_ref().is_some_and(|cluster| {
+                settings.cluster_secret_file == running.settings.cluster_secret_file
+                    || cluster.secrets.work_with(secrets)
+            })
         };
-        if running.cluster.is_some() && fingerprint(&next) != fingerprint(running) {
+        if !secrets.is_none_or(has_secrets) {
             return Err(String::from(
                 "the configuration no longer has the secret that the running brokers use; restore peer_listen and cluster_secret_file",
             ));
@@ -185,11 +188,7 @@ impl Preflight {
                 ));
             }
         }
-        let peer_host = next
-            .cluster
-            .as_ref()
-            .map(|cluster| cluster.advertised_host.clone());
-        TlsFiles::check(settings, peer_host)?;
+        TlsFiles::check(settings, next.cluster.as_ref())?;
         if let Some(path) = optional_path(&settings.initial_operator_password_file)
             && !is_read_once(path)
         {
@@ -259,7 +258,9 @@ pub(super) fn spawn(
         control.clone(),
         cores.clone(),
     );
+    let secrets = options.peers.as_ref().map(|peers| peers.secrets.clone());
     let check = move |checks_store| {
+        let secrets = secrets.as_ref().map(|secrets| secrets.borrow().clone());
         let (preflight, drives, control, cores) = inputs.clone();
         async move {
             let store_directory = match preflight.running.cluster {
@@ -267,8 +268,9 @@ pub(super) fn spawn(
                 None => control.read(|image| required_directory(image, identity.cluster)),
             };
             let checked = drives.clone();
-            let next =
-                spawn_blocking(move || preflight.check(&checked, store_directory, checks_store));
+            let next = spawn_blocking(move || {
+                preflight.check(&checked, secrets.as_ref(), store_directory, checks_store)
+            });
             let has_last_replica =
                 || control.read(|image| last_replicas(image, identity.broker).next().is_some());
             Ok(match next.await? {

@@ -134,8 +134,7 @@ fn accept_token(
     direction: Direction,
 ) -> Result<Service, Problem> {
     let grant = shard
-        .settings()
-        .url_signer
+        .url_signer()
         .verify(token, direction, shard.now().wall.0);
     grant
         .and_then(|grant| session.accept_grant(grant).ok_or_else(invalid_url))
