@@ -82,10 +82,13 @@ const OwnAccountNotice = ({ user, identity }) =>
 
 function ChangeUser({ user, identity, may, onChange, onClose }) {
   const [form, bind] = useForm({ role: user.role, password: "", repeated: "" });
+  const [keeps, setKeeps] = useState(false);
+  const [drops, setDrops] = useState(false);
   async function save() {
     const role = form.role === user.role ? undefined : form.role;
     const password = passwordOf(form);
-    if (role || password) await patch(path`v1/users/${user.name}`, { role, password });
+    const old_password = password && keeps ? "keep" : drops ? "drop" : undefined;
+    if (role || password || old_password) await patch(path`v1/users/${user.name}`, { role, password, old_password });
     onChange();
   }
   return html`
@@ -93,7 +96,17 @@ function ChangeUser({ user, identity, may, onChange, onClose }) {
       <${OwnAccountNotice} user=${user} identity=${identity} />
       <${RoleChoice} options=${managedRoles(may, user.tenant)} ...${bind("role")} />
       <${PasswordFields} bind=${bind} placeholder="unchanged" />
-      <p class="muted">Replacing a password ends the user's sessions.</p>
+      ${
+        form.password && user.mechanisms.length > 0
+          ? html`<label class="check">
+              <input type="checkbox" checked=${keeps} onChange=${() => setKeeps(!keeps)} />Keep the current password too
+            </label>`
+          : user.has_old_password &&
+            html`<label class="check">
+              <input type="checkbox" checked=${drops} onChange=${() => setDrops(!drops)} />Revoke the old password
+            </label>`
+      }
+      <p class="muted">Revoking or replacing a password ends its sessions.</p>
     <//>
   `;
 }
@@ -121,7 +134,7 @@ export function Users({ identity, may }) {
     textColumn("User", (user) => user.name),
     textColumn("Tenant", (user) => user.tenant),
     textColumn("Role", (user) => user.role),
-    textColumn("Password", (user) => (user.mechanisms.length > 0 ? "set" : "none")),
+    textColumn("Password", (user) => (user.has_old_password ? "set, old one kept" : user.mechanisms.length > 0 ? "set" : "none")),
     mayChange && ["Actions", actions, "number"],
   ];
   const table = (users) => html`

@@ -153,8 +153,8 @@ rejections! {
     GroupAuthorizationFailed, 30, 403, "group_authorization_failed", Never, "the principal is not authorized to access the group";
     /// The principal is not authorized for this cluster or tenant operation.
     ClusterAuthorizationFailed(RequiredRole), 31, 403, "cluster_authorization_failed", Never, "the principal is not authorized for this cluster or tenant operation";
-    /// The broker's users and ACLs may be out of date. Kafka clients retry LEADER_NOT_AVAILABLE.
-    CredentialsStale, 5, 503, "credentials_stale", AfterRefresh, "the broker cannot confirm the principal's permissions because its metadata may be out of date; retry, or use another broker";
+    /// The broker's users and ACLs may be out of date, or the session was revoked during the request. Kafka clients retry LEADER_NOT_AVAILABLE.
+    CredentialsStale, 5, 503, "credentials_stale", AfterRefresh, "the broker cannot confirm the principal's permissions because the credentials have changed or its metadata may be out of date; retry, or use another broker";
     /// A record timestamp is outside the allowed range.
     InvalidTimestamp, 32, 400, "invalid_timestamp", Never, "a record's timestamp is outside the topic's message.timestamp.before.max.ms or message.timestamp.after.max.ms";
     /// The SASL mechanism is not supported.

@@ -80,7 +80,7 @@ pub enum AuthError {
     InvalidToken(&'static str),
     /// The key set has no key for the token.
     UnknownKey,
-    /// The certificate has no usable subject.
+    /// The certificate cannot be parsed.
     InvalidCertificate,
     /// The token or certificate has expired.
     Expired,
@@ -128,9 +128,7 @@ impl fmt::Display for AuthError {
             Self::InvalidPassword => "invalid user name or password",
             Self::InvalidToken(reason) => return write!(f, "invalid token: {reason}"),
             Self::UnknownKey => "invalid token: oauth_jwks has no key for its kid and alg",
-            Self::InvalidCertificate => {
-                "the subject of a client certificate must have exactly one common name"
-            }
+            Self::InvalidCertificate => "the client certificate is malformed",
             Self::Expired => "the token or certificate has expired",
             Self::UnknownSubject => {
                 "the subject of the token or certificate is not a user that an operator has created; create the user as an operator"

@@ -6,7 +6,8 @@
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
 
-use corelog_engine::tenant::{ScramCredential, ScramMechanism};
+use corelog_engine::ids::CredentialVersion;
+use corelog_engine::tenant::{ScramCredential, ScramMechanism, User};
 use ring::{digest, hmac, pbkdf2};
 use subtle::ConstantTimeEq;
 
@@ -70,9 +71,69 @@ pub fn verify(stored: &ScramCredential, password: &[u8]) -> bool {
     derived.stored_key.ct_eq(&stored.stored_key).into()
 }
 
+/// The credentials with which one user name logs in by one mechanism. They share their salt and iteration count.
+#[derive(Clone, Debug)]
+pub struct Accepted {
+    current: (ScramCredential, CredentialVersion),
+    old: Option<(ScramCredential, CredentialVersion)>,
+}
+
+impl Accepted {
+    /// Accepts only `credential`.
+    pub fn new(credential: ScramCredential, version: CredentialVersion) -> Self {
+        Self {
+            current: (credential, version),
+            old: None,
+        }
+    }
+
+    /// The credentials of `user`, or a decoy for `name` if it does not exist or has none.
+    pub fn of(
+        user: Option<&User>,
+        name: &str,
+        mechanism: ScramMechanism,
+        decoy_key: &[u8],
+    ) -> Self {
+        let decoy = (decoy(mechanism, decoy_key, name), CredentialVersion::ZERO);
+        let mut stored = (user.into_iter())
+            .flat_map(|user| user.accepted_credentials(mechanism))
+            .map(|(credential, version)| (credential.clone(), version));
+        Self {
+            current: stored.next().unwrap_or(decoy),
+            old: stored.next(),
+        }
+    }
+
+    /// The version of the credential that `password` matches. As slow as [`salt_password`].
+    pub fn verify(&self, password: &[u8]) -> Option<CredentialVersion> {
+        let current = self.current();
+        let derived = derive(
+            current.mechanism,
+            password,
+            &current.salt,
+            current.iterations,
+        );
+        let (_, version) =
+            self.find(|stored| derived.stored_key.ct_eq(&stored.stored_key).into())?;
+        Some(*version)
+    }
+
+    pub(super) fn current(&self) -> &ScramCredential {
+        &self.current.0
+    }
+
+    pub(super) fn find(
+        &self,
+        matches: impl Fn(&ScramCredential) -> bool,
+    ) -> Option<&(ScramCredential, CredentialVersion)> {
+        let mut all = std::iter::once(&self.current).chain(&self.old);
+        all.find(|(credential, _)| matches(credential))
+    }
+}
+
 /// A credential that matches no password, for a user who has none. Like a real salt, its salt is the
 /// same on every attempt and every broker, provided that `key` is.
-pub fn decoy(mechanism: ScramMechanism, key: &[u8], user: &str) -> ScramCredential {
+pub(super) fn decoy(mechanism: ScramMechanism, key: &[u8], user: &str) -> ScramCredential {
     let mut salt = sign(mechanism, key, user.as_bytes());
     salt.truncate(16);
     ScramCredential {

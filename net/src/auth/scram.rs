@@ -4,11 +4,12 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use corelog_engine::ids::CredentialVersion;
 use corelog_engine::tenant::ScramCredential;
 use subtle::ConstantTimeEq;
 
 use super::AuthError;
-use super::password::{hash, sign};
+use super::password::{Accepted, hash, key_bytes, sign};
 use super::sasl::{split_gs2_header, unescape, utf8};
 
 const NONCE_BYTES_MAX: usize = 256;
@@ -50,14 +51,15 @@ impl<'a> ClientFirst<'a> {
     }
 
     /// Starts the exchange. `server_nonce` must be random, printable and free of commas.
-    pub fn challenge(&'a self, credential: ScramCredential, server_nonce: &str) -> Challenge<'a> {
+    pub fn challenge(&'a self, accepted: Accepted, server_nonce: &str) -> Challenge<'a> {
+        let credential = accepted.current();
         let nonce = [self.nonce, server_nonce].concat();
         let salt = STANDARD.encode(&credential.salt);
         Challenge {
             message: format!("r={nonce},s={salt},i={}", credential.iterations),
             first: self,
             nonce,
-            credential,
+            accepted,
         }
     }
 }
@@ -67,7 +69,7 @@ pub struct Challenge<'a> {
     first: &'a ClientFirst<'a>,
     message: String,
     nonce: String,
-    credential: ScramCredential,
+    accepted: Accepted,
 }
 
 impl Challenge<'_> {
@@ -76,11 +78,11 @@ impl Challenge<'_> {
         &self.message
     }
 
-    /// Verifies the client's final message and returns the server's.
+    /// Verifies the client's final message and returns the server's, with the version of the credential that matched.
     ///
     /// # Errors
     /// [`AuthError::Malformed`], [`AuthError::InvalidPassword`].
-    pub fn verify(self, message: &[u8]) -> Result<String, AuthError> {
+    pub fn verify(self, message: &[u8]) -> Result<(String, CredentialVersion), AuthError> {
         let (signed, proof) = utf8(message)?.rsplit_once(",p=").ok_or(MALFORMED)?;
         let (binding, nonce) = leading_attributes(signed, "c=").ok_or(MALFORMED)?;
         // librdkafka before 2.6.1 sends its own nonce again in front of the combined one.
@@ -90,24 +92,24 @@ impl Challenge<'_> {
                 "the SCRAM nonce does not match the challenge",
             ));
         }
-        let ScramCredential {
-            mechanism,
-            stored_key,
-            server_key,
-            ..
-        } = self.credential;
+        let mechanism = self.accepted.current().mechanism;
         let transcript = [self.first.bare, &self.message, signed].join(",");
-        let signature = sign(mechanism, &stored_key, transcript.as_bytes());
         let proof = STANDARD.decode(proof).map_err(|_| MALFORMED)?;
-        if proof.len() != signature.len() || binding != STANDARD.encode(self.first.gs2_header) {
+        if proof.len() != key_bytes(mechanism) || binding != STANDARD.encode(self.first.gs2_header)
+        {
             return Err(MALFORMED);
         }
-        let client_key: Vec<u8> = proof.iter().zip(signature).map(|(a, b)| a ^ b).collect();
-        if !bool::from(hash(mechanism, &client_key).ct_eq(&stored_key)) {
-            return Err(AuthError::InvalidPassword);
-        }
-        let verifier = sign(mechanism, &server_key, transcript.as_bytes());
-        Ok(format!("v={}", STANDARD.encode(verifier)))
+        let is_proven = |ScramCredential { stored_key, .. }: &ScramCredential| -> bool {
+            let signature = sign(mechanism, stored_key, transcript.as_bytes());
+            let client_key: Vec<u8> = proof.iter().zip(signature).map(|(a, b)| a ^ b).collect();
+            hash(mechanism, &client_key).ct_eq(stored_key).into()
+        };
+        let (credential, version) = self
+            .accepted
+            .find(is_proven)
+            .ok_or(AuthError::InvalidPassword)?;
+        let verifier = sign(mechanism, &credential.server_key, transcript.as_bytes());
+        Ok((format!("v={}", STANDARD.encode(verifier)), *version))
     }
 }
 

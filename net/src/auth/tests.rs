@@ -1,10 +1,13 @@
 #![allow(clippy::unwrap_used, clippy::panic)]
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use corelog_engine::ids::CredentialVersion;
 use corelog_engine::tenant::ScramMechanism::{Sha256, Sha512};
 use corelog_engine::time::Wall;
 use serde_json::Value;
 
+use super::certificate::ClientCertificate;
+use super::password::Accepted;
 use super::scram::ClientFirst;
 use super::token::{TokenPolicy, TokenValidator};
 use super::*;
@@ -21,7 +24,10 @@ fn scram(secret: &[u8], binding: &str, nonce: &str) -> Result<String, AuthError>
     let message = format!("n,,n=user,r={CLIENT_NONCE}");
     let first = ClientFirst::parse(message.as_bytes())?;
     let challenge = first.challenge(
-        password::derive(Sha256, b"pencil", &salt, 4096),
+        Accepted::new(
+            password::derive(Sha256, b"pencil", &salt, 4096),
+            CredentialVersion(1),
+        ),
         SERVER_NONCE,
     );
     let signed = format!("c={binding},r={nonce}");
@@ -30,7 +36,8 @@ fn scram(secret: &[u8], binding: &str, nonce: &str) -> Result<String, AuthError>
     let key = password::sign(Sha256, &salted, b"Client Key");
     let signature = password::sign(Sha256, &password::hash(Sha256, &key), transcript.as_bytes());
     let proof: Vec<u8> = key.iter().zip(signature).map(|(a, b)| a ^ b).collect();
-    challenge.verify(format!("{signed},p={}", BASE64_STANDARD.encode(proof)).as_bytes())
+    let last = format!("{signed},p={}", BASE64_STANDARD.encode(proof));
+    Ok(challenge.verify(last.as_bytes())?.0)
 }
 
 #[test]
@@ -117,10 +124,11 @@ fn tokens_of_every_algorithm_need_their_signature_and_validity_period() {
     let policy = TokenPolicy {
         issuer: "issuer".into(),
         audience: "corelog".into(),
+        audience_claim: "aud".into(),
         subject_claim: "sub".into(),
     };
     let validator = TokenValidator::new(policy, document).unwrap();
-    assert_eq!(validator.key_count(), 4);
+    assert_eq!(validator.key_count(), 5);
     let document: Value = serde_json::from_slice(document).unwrap();
     for token in document["tokens"].as_array().unwrap() {
         let token = token.as_str().unwrap();
@@ -176,5 +184,18 @@ fn lookalike_origins_and_hosts_are_rejected() {
         ]
         .map(is_allowed),
         [false; 3]
+    );
+}
+
+#[test]
+fn subject_of_a_certificate_is_written_as_kafka_does() {
+    let pem = include_str!("test_certificate.pem").lines();
+    let der = String::from_iter(pem.filter(|line| !line.starts_with('-')));
+    let certificate = ClientCertificate::parse(&BASE64_STANDARD.decode(der).unwrap()).unwrap();
+    // The output of `X500Principal.getName` in Java 25.
+    let subject = r#"1.2.840.113549.1.9.1=#160b6140622e6578616d706c65,CN=\ app \"1\"\ ,2.5.4.12=#0c04426f7373,OU=a\=b\#c+UID=7,O=Müller\, Söhne,C=DE,DC=org"#;
+    assert_eq!(
+        Vec::from_iter(certificate.user_names()),
+        [subject, r#" app "1" "#]
     );
 }

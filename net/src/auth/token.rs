@@ -1,4 +1,5 @@
-//! Validation of JSON Web Tokens (RFC 7519, RFC 8725) against a JSON Web Key Set (RFC 7517).
+//! Validation of JSON Web Tokens (RFC 7519, RFC 8725) against a JSON Web Key Set (RFC 7517). `docs/decisions.md`
+//! explains why it is not a library.
 //!
 //! Invariants:
 //! 1. A token needs an asymmetric signature by a key of the set. Keys and URLs in its header are ignored.
@@ -7,14 +8,14 @@
 
 use std::sync::Arc;
 
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use corelog_engine::time::Wall;
-use jsonwebtoken::errors::{Error, ErrorKind};
-use jsonwebtoken::jwk::{Jwk, KeyOperations, PublicKeyUse};
-use jsonwebtoken::{AlgorithmFamily, DecodingKey, Header, Validation};
 use serde::Deserialize;
-use serde_json::Value;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use serde_json::{Map, Value};
 
-use super::{AuthError, LOGIN_BYTES_MAX, signature};
+use super::signature::{Algorithm, PublicKey};
+use super::{AuthError, LOGIN_BYTES_MAX};
 
 /// Maximum size of a key set document.
 pub const KEY_SET_BYTES_MAX: usize = 256 << 10;
@@ -22,45 +23,67 @@ pub const KEY_SET_BYTES_MAX: usize = 256 << 10;
 /// How far the issuer's clock may be ahead when `nbf` is checked. The expiry has no tolerance.
 const CLOCK_SKEW_MS: u64 = 30_000;
 
+const MALFORMED: AuthError =
+    AuthError::InvalidToken("it is not a JWT with a supported signature algorithm");
+
 /// The claims that a token must have.
 #[derive(Clone, Debug)]
 pub struct TokenPolicy {
     /// The value of `iss`.
     pub issuer: String,
-    /// The value, or one of the values, of `aud`.
+    /// The value, or one of the values, of `audience_claim`.
     pub audience: String,
+    /// The claim that holds the audience.
+    pub audience_claim: String,
     /// The claim that holds the user name.
     pub subject_claim: String,
+}
+
+/// The header of a token (RFC 7515, section 4).
+#[derive(Deserialize)]
+struct Header {
+    alg: Value,
+    kid: Option<String>,
+    /// Extensions that the recipient must understand. None is supported.
+    crit: Option<IgnoredAny>,
 }
 
 /// A public key of the issuer.
 #[derive(Debug)]
 pub struct SigningKey {
-    jwk: Jwk,
-    key: DecodingKey,
+    id: Option<String>,
+    /// The only algorithm that the key may be used with.
+    algorithm: Option<Algorithm>,
+    key: PublicKey,
 }
 
 impl SigningKey {
-    fn parse(json: Value) -> Option<Arc<Self>> {
-        let jwk: Jwk = serde_json::from_value(json).ok()?;
-        let key = DecodingKey::from_jwk(&jwk).ok()?;
-        let operations = jwk.common.key_operations.as_ref();
-        let is_usable = key.family() != AlgorithmFamily::Hmac
-            && matches!(
-                jwk.common.public_key_use,
-                None | Some(PublicKeyUse::Signature)
-            )
-            && operations.is_none_or(|operations| operations.contains(&KeyOperations::Verify));
-        is_usable.then(|| Arc::new(Self { jwk, key }))
+    fn parse(jwk: &Value) -> Option<Arc<Self>> {
+        #[derive(Deserialize)]
+        struct Usage {
+            kid: Option<String>,
+            alg: Option<Algorithm>,
+            r#use: Option<String>,
+            key_ops: Option<Vec<String>>,
+        }
+        let usage = Usage::deserialize(jwk).ok()?;
+        let key = PublicKey::from_jwk(jwk)?;
+        // The bundle of a SPIFFE trust domain is a key set with uses of its own.
+        let is_usable = matches!(usage.r#use.as_deref(), None | Some("sig" | "jwt-svid"))
+            && (usage.key_ops).is_none_or(|all| all.iter().any(|operation| operation == "verify"));
+        is_usable.then(|| {
+            Arc::new(Self {
+                id: usage.kid,
+                algorithm: usage.alg,
+                key,
+            })
+        })
     }
 
-    fn matches(&self, header: &Header) -> bool {
-        let common = &self.jwk.common;
-        (header.kid.is_none() || header.kid == common.key_id)
-            && self.key.family().algorithms().contains(&header.alg)
-            && common
-                .key_algorithm
-                .is_none_or(|algorithm| algorithm == header.alg.into())
+    fn matches(&self, header: &Header, algorithm: Algorithm) -> bool {
+        (header.kid.is_none() || header.kid == self.id)
+            && self.key.supports(algorithm)
+            && self.algorithm.is_none_or(|only| only == algorithm)
     }
 }
 
@@ -97,8 +120,7 @@ impl TokenValidator {
         }
         let KeySet { keys } =
             serde_json::from_slice(key_set).map_err(|error| format!("invalid key set: {error}"))?;
-        signature::install();
-        let keys = keys.into_iter().filter_map(SigningKey::parse).collect();
+        let keys = keys.iter().filter_map(SigningKey::parse).collect();
         Ok(Self { policy, keys })
     }
 
@@ -109,9 +131,7 @@ impl TokenValidator {
 
     /// Whether the set contains `key`, which may come from an earlier version.
     pub fn contains(&self, key: &SigningKey) -> bool {
-        self.keys
-            .iter()
-            .any(|existing| existing.jwk.algorithm == key.jwk.algorithm)
+        self.keys.iter().any(|existing| existing.key == key.key)
     }
 
     /// Validates a token. This can take a millisecond, so it must not run on a core.
@@ -123,26 +143,27 @@ impl TokenValidator {
         if token.len() > LOGIN_BYTES_MAX {
             return Err(invalid("it is too long"));
         }
-        let header = jsonwebtoken::decode_header(token).map_err(describe)?;
-        if AlgorithmFamily::Hmac.algorithms().contains(&header.alg) {
-            return Err(invalid("HMAC algorithms are not accepted"));
+        let (key, claims) = self.verify(token)?;
+        let policy = &self.policy;
+        let [Some(issuer), Some(expiry)] = ["iss", "exp"].map(|name| claims.get(name)) else {
+            return Err(invalid("the claims exp and iss are required"));
+        };
+        if !has_value(issuer, &policy.issuer) {
+            return Err(invalid("iss does not match oauth_issuer"));
         }
-        let key = self.keys.iter().find(|key| key.matches(&header));
-        let key = Arc::clone(key.ok_or(AuthError::UnknownKey)?);
-        let mut validation = Validation::new(header.alg);
-        validation.set_required_spec_claims(&["exp", "iss", "aud"]);
-        validation.set_issuer(&[&self.policy.issuer]);
-        validation.set_audience(&[&self.policy.audience]);
-        // The library would read the system clock.
-        validation.validate_exp = false;
-        let claims: Value = jsonwebtoken::decode(token, &key.key, &validation)
-            .map_err(describe)?
-            .claims;
+        let audience = claims.get(&policy.audience_claim).ok_or(invalid(
+            "the claim in oauth_audience_claim is required; set that to client_id if the issuer sends no aud",
+        ))?;
+        if !has_value(audience, &policy.audience) {
+            return Err(invalid(
+                "the claim in oauth_audience_claim does not match oauth_audience",
+            ));
+        }
         let time = |claim: &Value| {
             let seconds = claim.as_f64().ok_or(invalid("exp and nbf must be numbers"));
             seconds.map(|seconds| Wall((seconds * 1000.0) as u64))
         };
-        let expires = time(&claims["exp"])?;
+        let expires = time(expiry)?;
         if expires <= now {
             return Err(AuthError::Expired);
         }
@@ -151,21 +172,53 @@ impl TokenValidator {
         {
             return Err(invalid("nbf is in the future"));
         }
-        let user = claims[&self.policy.subject_claim].as_str();
+        let user = claims.get(&policy.subject_claim).and_then(Value::as_str);
         let user = user
             .ok_or(invalid("it lacks the claim in oauth_subject_claim"))?
             .to_owned();
         Ok(Token { user, expires, key })
     }
+
+    /// Checks the signature, and only then parses the claims.
+    fn verify(&self, token: &str) -> Result<(Arc<SigningKey>, Map<String, Value>), AuthError> {
+        let (signed, signature) = token.rsplit_once('.').ok_or(MALFORMED)?;
+        let (header, claims) = signed.split_once('.').ok_or(MALFORMED)?;
+        let header: Header = decode_part(header)?;
+        if header
+            .alg
+            .as_str()
+            .is_some_and(|name| name.starts_with("HS"))
+        {
+            return Err(AuthError::InvalidToken("HMAC algorithms are not accepted"));
+        }
+        if header.crit.is_some() {
+            return Err(AuthError::InvalidToken(
+                "critical header extensions are not supported",
+            ));
+        }
+        let algorithm = Algorithm::deserialize(&header.alg).map_err(|_| MALFORMED)?;
+        let key = self.keys.iter().find(|key| key.matches(&header, algorithm));
+        let key = key.ok_or(AuthError::UnknownKey)?;
+        let signature = BASE64_URL_SAFE_NO_PAD
+            .decode(signature)
+            .map_err(|_| MALFORMED)?;
+        if !key.key.verify(algorithm, signed.as_bytes(), &signature) {
+            return Err(AuthError::InvalidToken("the signature does not match"));
+        }
+        Ok((Arc::clone(key), decode_part(claims)?))
+    }
 }
 
-/// The library's own messages can quote parts of the token.
-fn describe(error: Error) -> AuthError {
-    AuthError::InvalidToken(match error.kind() {
-        ErrorKind::InvalidSignature => "the signature does not match",
-        ErrorKind::InvalidIssuer => "iss does not match oauth_issuer",
-        ErrorKind::InvalidAudience => "aud does not match oauth_audience",
-        ErrorKind::MissingRequiredClaim(_) => "the claims exp, iss and aud are required",
-        _ => "it is not a JWT with a supported signature algorithm",
-    })
+/// The parser's own messages can quote parts of the token.
+fn decode_part<T: DeserializeOwned>(part: &str) -> Result<T, AuthError> {
+    let json = BASE64_URL_SAFE_NO_PAD.decode(part).map_err(|_| MALFORMED)?;
+    serde_json::from_slice(&json).map_err(|_| MALFORMED)
+}
+
+/// Whether a claim is `expected`, or an array that contains it.
+fn has_value(claim: &Value, expected: &str) -> bool {
+    match claim {
+        Value::Array(values) => values.iter().any(|value| value == expected),
+        value => value == expected,
+    }
 }

@@ -107,7 +107,7 @@ settings! {
     /// without data creates a new cluster. Set it on one broker, for the first start only.
     create_cluster: bool = false;
     /// File containing the shared secret with which brokers authenticate each other. Keep it
-    /// private.
+    /// private. It is reloaded when it changes. During a rotation, a line `---` and a second accepted secret follow.
     cluster_secret_file: PathBuf = PathBuf::new();
     /// The longest round trip between two brokers, in milliseconds, up to 250. Set it on all brokers if the zones are in
     /// different regions. It lengthens the timeouts of replication and of the control plane.
@@ -152,8 +152,11 @@ settings! {
     oauth_jwks_refresh_ms: u64 = 300_000;
     /// The `iss` claim that tokens must have.
     oauth_issuer: String = String::new();
-    /// The `aud` claim that tokens must have.
+    /// The audience that tokens must have.
     oauth_audience: String = String::new();
+    /// The token claim that holds the audience. Set it to `client_id` only if the issuer sends no `aud`, as Amazon Cognito does:
+    /// the broker then accepts all tokens of that client, whichever service they were issued for.
+    oauth_audience_claim: String = String::from("aud");
     /// The token claim that holds the user name.
     oauth_subject_claim: String = String::from("sub");
     /// Comma-separated host names that anonymous HTTP clients may use, besides IP addresses, names without a dot and the

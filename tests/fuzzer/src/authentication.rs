@@ -6,7 +6,7 @@
 use std::sync::{Arc, LazyLock};
 
 use corelog_control::handshake::{self, Caller, ConnectionKind, Secret};
-use corelog_engine::ids::{BrokerId, ClusterId, IncarnationId};
+use corelog_engine::ids::{BrokerId, ClusterId, CredentialVersion, IncarnationId};
 use corelog_engine::tenant::{ScramCredential, ScramMechanism};
 use corelog_engine::time::Wall;
 use corelog_harness::issuer::{AUDIENCE, ISSUER, IssuerKey};
@@ -108,7 +108,8 @@ fn scram(input: &[u8]) {
     let [first, last] = two_lines(input);
     let first = ClientFirst::parse(first);
     record_result(&first);
-    let result = first.and_then(|first| first.challenge(STORED.clone(), "server").verify(last));
+    let accepted = password::Accepted::new(STORED.clone(), CredentialVersion(1));
+    let result = first.and_then(|first| first.challenge(accepted, "server").verify(last));
     record_coverage(result.unwrap_err());
 }
 
@@ -128,6 +129,7 @@ fn validator(key_set: &[u8]) -> Option<TokenValidator> {
     let policy = TokenPolicy {
         issuer: ISSUER.into(),
         audience: AUDIENCE.into(),
+        audience_claim: "aud".into(),
         subject_claim: "sub".into(),
     };
     TokenValidator::new(policy, key_set).ok()
@@ -166,7 +168,9 @@ fn jwks(input: &[u8]) {
 }
 
 fn certificate(input: &[u8]) {
-    record_coverage(ClientCertificate::parse(input).map(|certificate| certificate.user.is_some()));
+    record_coverage(
+        ClientCertificate::parse(input).map(|certificate| certificate.user_names().count()),
+    );
 }
 
 #[allow(deprecated, reason = "the broker uses the same provider")]

@@ -1,5 +1,7 @@
 //! Passwords, certificates, revocation, and the limits on unauthenticated connections.
 
+mod rotation;
+
 use std::fs;
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -164,6 +166,19 @@ fn certificate_identifies_a_user_until_it_expires() {
             .push(rcgen::DnType::CustomDnType(vec![2, 5, 4, 3]), OPERATOR)
     });
     assert_eq!(whoami(&secured, &two_names), Err(401));
+
+    // A user with the whole subject as its name takes precedence, and no common name can pass for it.
+    let subject = r"O=Shop\, Inc.,CN=alice";
+    let qualified = issue(|parameters| {
+        let name = &mut parameters.distinguished_name;
+        name.push(rcgen::DnType::OrganizationName, "Shop, Inc.")
+    });
+    assert_eq!(whoami(&secured, &qualified).unwrap(), "alice");
+    secured.change("POST", "/v1/users", &json!({ "name": subject }));
+    wait::until("the subject logs in", || {
+        whoami(&secured, &qualified).as_deref() == Ok(subject)
+    });
+    assert_eq!(whoami(&secured, &secured.certificate(subject)), Err(401));
 
     let alice = secured.certificate("alice");
     assert_eq!(whoami(&secured, &alice).unwrap(), "alice");

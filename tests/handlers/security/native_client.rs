@@ -170,6 +170,24 @@ async fn valid_credentials_work_and_invalid_ones_report_the_cause<R: Runtime>(sh
     );
 }
 
+on_both_runtimes!(both_passwords_of_a_rotation_log_in_with_every_mechanism(
+    super::start()
+));
+async fn both_passwords_of_a_rotation_log_in_with_every_mechanism<R: Runtime>(shop: Shop) {
+    let change = json!({ "password": "new", "old_password": "keep" });
+    shop.secured.change("PATCH", "/v1/users/bob", &change);
+    let mut round = 0;
+    for password in [password("bob").as_str(), "new"] {
+        for mechanism in MECHANISMS {
+            let settings = sasl(&shop, Credentials::new(mechanism, "bob", password));
+            let mut pair = pair::<R>(&shop, &settings).await;
+            exchange(&mut pair, round).await;
+            pair.1.leave().await.unwrap();
+            round += 1;
+        }
+    }
+}
+
 on_both_runtimes!(sessions_are_renewed_without_losing_or_reordering_records(
     super::start()
 ));

@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use corelog_harness::access::Login;
 use corelog_harness::certificates::Authority;
-use corelog_harness::issuer::{IssuerKey, claims};
+use corelog_harness::issuer::{AUDIENCE, IssuerKey, claims};
 use corelog_harness::scratch::Scratch;
 use corelog_harness::wait;
-use corelog_steps::security::OPERATOR;
 use corelog_steps::security::authentication::{is_served, wait_for_closed_sessions, whoami};
+use corelog_steps::security::{OPERATOR, batch};
+use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -91,6 +92,38 @@ fn tokens_are_validated_and_sessions_end_unless_they_are_renewed() {
         .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::PermissionDenied);
     assert!(!is_served(&mut renewed));
+}
+
+#[test]
+fn service_account_logs_in_with_a_token_that_names_a_client_instead_of_an_audience() {
+    let key = IssuerKey(1);
+    let scratch = Scratch::new("corelog-jwks").unwrap();
+    let path = scratch.path().join("keys.json");
+    fs::write(&path, key.key_set()).unwrap();
+    let secured = Setup::standalone()
+        .issuer(path.display(), None)
+        .cores(1)
+        .configure(|options| options.settings.oauth_audience_claim = "client_id".into())
+        .start();
+    let name = "system:serviceaccount:shop:worker";
+    secured.change("POST", "/v1/users", &json!({ "name": name }));
+    let access = |client_id: Value| {
+        let mut claims = claims(name, 3600);
+        claims.as_object_mut().unwrap().remove("aud");
+        claims["client_id"] = client_id;
+        (secured.anonymous()).with_token(&key.sign("EdDSA", claims.to_string()))
+    };
+    assert_eq!(whoami(&secured, &access(json!("other"))), Err(401));
+    let with_audience = secured.anonymous().with_token(&key.token(name, 3600));
+    assert_eq!(whoami(&secured, &with_audience), Err(401));
+
+    let worker = access(json!(AUDIENCE));
+    secured.create_topic(OPERATOR, "orders", 1);
+    let mut kafka = secured.kafka(0, &worker);
+    let mut publish = || kafka.produce("orders", 0, batch(1, 1)).unwrap().error_code;
+    assert_eq!(publish(), ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+    secured.allow("default", name, "write", "topic", "orders");
+    assert_eq!(publish(), ErrorCode::NONE);
 }
 
 /// Serves `document` over HTTPS and returns its URL.

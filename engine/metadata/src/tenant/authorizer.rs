@@ -2,7 +2,8 @@
 //!
 //! Invariants:
 //! 1. Every [`Action`] has an explicit rule.
-//! 2. A principal whose credentials were revoked is denied everything.
+//! 2. A principal whose credentials were revoked is denied everything, with a retriable error: its client may have other
+//!    credentials for its next connection.
 //! 3. No ACL grants access to another tenant, to users' credentials or to an operator's actions.
 //! 4. A decision does not depend on whether the resource exists.
 //! 5. A monitor can neither read records nor change anything, whatever the ACLs allow.
@@ -75,6 +76,11 @@ impl<'a> Authorizer<'a> {
         self.role == Some(Role::Operator)
     }
 
+    /// Whether the principal's user was deleted, or the credentials with which it logged in were replaced.
+    pub fn is_revoked(&self) -> bool {
+        self.principal.version.is_some() && self.role.is_none()
+    }
+
     /// Whether the principal may see state that covers all tenants.
     pub fn sees_all_tenants(&self) -> bool {
         self.role.is_some_and(Role::is_cluster_wide)
@@ -84,11 +90,11 @@ impl<'a> Authorizer<'a> {
     ///
     /// # Errors
     /// The authorization failure of the resource type, [`Rejection::CredentialsStale`] after the
-    /// control lease, or [`Rejection::InvalidTopic`] for a change to an internal topic.
+    /// control lease or a revocation, or [`Rejection::InvalidTopic`] for a change to an internal topic.
     pub fn check(&self, action: Action<'_>) -> Result<(), Rejection> {
         // An operator or a monitor may have been revoked too, and can only find the brokers and read their health.
         let is_diagnostic = matches!(action, Action::DescribeBrokers | Action::DescribeCluster);
-        if self.is_stale && !(is_diagnostic && self.sees_all_tenants()) {
+        if self.is_revoked() || self.is_stale && !(is_diagnostic && self.sees_all_tenants()) {
             return Err(Rejection::CredentialsStale);
         }
         match (self.allows(action), action) {

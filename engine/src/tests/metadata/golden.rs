@@ -654,6 +654,24 @@ fn refusal_records() -> (Vec<Image>, Vec<MetadataRecord>) {
     (vec![image], records)
 }
 
+/// The steps of a password's rotation, and a snapshot with an old password.
+fn rotation_records() -> (Vec<Image>, Vec<MetadataRecord>) {
+    use super::tenants::{initial_operator, rotate};
+    use crate::tenant::Rotation;
+
+    let level = FeatureLevel::V0_2_USERS;
+    let mut records = vec![
+        MetadataRecord::FeatureLevel { level },
+        initial_operator().into(),
+    ];
+    let steps = [Rotation::DropOld, Rotation::KeepOld];
+    records
+        .extend(steps.map(|step| MetadataRecord::from(rotate(TenantId::ZERO, "admin", 4, step))));
+    let mut image = Image::new();
+    apply_all(&mut image, &records);
+    (vec![image], records)
+}
+
 #[test]
 fn stored_form_is_stable() {
     let records = initial_records();
@@ -701,6 +719,7 @@ fn stored_form_is_stable() {
             vec![MetadataRecord::RestoreAborted(TopicId([7; 16]))],
         ),
         refusal_records(),
+        rotation_records(),
     ] {
         for image in images {
             let bytes = image.encode_snapshot();

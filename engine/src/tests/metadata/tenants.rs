@@ -10,13 +10,13 @@ use crate::controller::{
 use crate::encoding;
 use crate::ids::{ClusterId, CoreIndex, TenantId};
 use crate::metadata::recovery::RecoveryRequest;
-use crate::metadata::{Applied, ApplyError, Image, MetadataRecord};
+use crate::metadata::{Applied, ApplyError, FeatureLevel, Image, MetadataRecord};
 use crate::quota::{BrokerQuotas, UsageTable};
 use crate::rejection::Rejection;
 use crate::tenant::limits::*;
 use crate::tenant::{
     Acl, AclFilter, AclOperation, Author, PatternFilter, PatternType, Permission, Quota,
-    QuotaScope, Registry, RegistryChange as Change, ResourceType, Role, ScramCredential,
+    QuotaScope, Registry, RegistryChange as Change, ResourceType, Role, Rotation, ScramCredential,
     ScramMechanism, Tenant, TenantPatch, User, UserPatch,
 };
 use crate::time::{Monotonic, Wall};
@@ -208,11 +208,12 @@ fn pending_change_fails_after_its_author_loses_the_right() {
         ..acl("bob", "kafka-cluster")
     }];
     let grant = create_acls(SHOP, acls.clone());
-    for (user, revocation) in [
-        ("alice", set_password(SHOP, "alice")),
-        ("alice", set_role(SHOP, "alice", Role::User)),
-        ("alice", delete_user(SHOP, "alice")),
-        ("bob", Change::DeleteAcls { tenant: SHOP, acls }),
+    let retriable = Err(Rejection::CredentialsStale);
+    for (user, revocation, expected) in [
+        ("alice", set_password(SHOP, "alice"), retriable),
+        ("alice", set_role(SHOP, "alice", Role::User), DENIED),
+        ("alice", delete_user(SHOP, "alice"), retriable),
+        ("bob", Change::DeleteAcls { tenant: SHOP, acls }, DENIED),
     ] {
         let mut image = fixture();
         let pending = by(&image, user, grant.clone());
@@ -220,7 +221,93 @@ fn pending_change_fails_after_its_author_loses_the_right() {
             &mut image,
             &[grant.clone().into(), pending.clone(), revocation.into()],
         );
-        assert_eq!(apply(&mut image, pending), DENIED);
+        assert_eq!(apply(&mut image, pending), expected);
+    }
+}
+
+pub(super) fn rotate(tenant: TenantId, name: &str, key: u8, rotation: Rotation) -> Change {
+    alter_user(tenant, name, |patch| {
+        patch.rotation = Some(rotation);
+        patch.set_credentials.push(ScramCredential {
+            stored_key: vec![key; 32],
+            ..credential()
+        });
+    })
+}
+
+#[test]
+fn one_old_password_is_kept_until_it_is_dropped_or_replaced() {
+    let mut image = fixture();
+    let mut logins = Vec::new();
+    let mut valid_after = |change: Change| {
+        logins.extend(image.registry().principal("bob", "::1".into()));
+        apply(&mut image, change).unwrap();
+        assert_eq!(
+            Image::decode_snapshot(&image.encode_snapshot()).as_ref(),
+            Ok(&image)
+        );
+        Vec::from_iter(
+            logins
+                .iter()
+                .map(|login| image.registry().role(login).is_some()),
+        )
+    };
+    let keep = |key| rotate(SHOP, "bob", key, Rotation::KeepOld);
+    let drop = alter_user(SHOP, "bob", |patch| {
+        patch.rotation = Some(Rotation::DropOld)
+    });
+    assert_eq!(valid_after(keep(4)), [true]);
+    assert_eq!(valid_after(keep(5)), [false, true]);
+    assert_eq!(
+        valid_after(set_role(SHOP, "bob", Role::Admin)),
+        [false, true, true]
+    );
+    assert_eq!(valid_after(drop), [false, false, true, true]);
+    assert_eq!(valid_after(keep(6))[2..], [true; 3]);
+    assert_eq!(valid_after(set_password(SHOP, "bob")), [false; 6]);
+
+    let other_salt = alter_user(SHOP, "bob", |patch| {
+        patch.rotation = Some(Rotation::KeepOld);
+        patch.set_credentials.push(ScramCredential {
+            salt: vec![9],
+            ..credential()
+        });
+    });
+    assert_eq!(
+        apply(&mut image, other_salt),
+        Err(Rejection::UnacceptableCredential)
+    );
+}
+
+#[test]
+fn old_passwords_and_wide_names_need_their_feature_level() {
+    let mut old = Image::new();
+    apply_all(
+        &mut old,
+        &[MetadataRecord::FeatureLevel {
+            level: FeatureLevel::V0_2,
+        }],
+    );
+    let changes = [create_tenant("shop"), create_user(SHOP, "bob", Role::User)];
+    apply_all(&mut old, &changes.map(MetadataRecord::from));
+    let long = "x".repeat(USER_NAME_BYTES_MAX);
+    for change in [
+        rotate(SHOP, "bob", 4, Rotation::KeepOld),
+        create_user(SHOP, "CN=app,O=Müller AG", Role::User),
+        create_user(SHOP, &long, Role::User),
+        create_acls(
+            SHOP,
+            vec![acl("bob", "a"), acl("spiffe://example.org/app", "a")],
+        ),
+    ] {
+        let refused = old.check_registry_change(None, &change).unwrap_err();
+        assert!(refused.detail.contains("finalize-upgrade"), "{change:?}");
+        let record = MetadataRecord::from(change);
+        assert_eq!(
+            MetadataRecord::decode(&record.encode()).as_ref(),
+            Ok(&record)
+        );
+        apply(&mut fixture(), record).unwrap();
     }
 }
 
@@ -335,7 +422,22 @@ fn invalid_changes_are_rejected() {
     let long = "x".repeat(NAME_BYTES_MAX + 1);
     for name in ["", "*", "..", "a/b", "a:b", "a\n", &long] {
         attempt(&image, "admin", create_tenant(name)).unwrap_err();
+    }
+    let long = "x".repeat(USER_NAME_BYTES_MAX + 1);
+    for name in [
+        "",
+        "..",
+        "-a",
+        "a\n",
+        "a ",
+        "\u{feff}a",
+        "a\u{202e}b",
+        "User:a",
+        "a-*",
+        &long,
+    ] {
         attempt(&image, "admin", create_user(SHOP, name, Role::User)).unwrap_err();
+        attempt(&image, "admin", create_acls(SHOP, vec![acl(name, "a")])).unwrap_err();
     }
     let from = |host: &str| {
         create_acls(
@@ -356,6 +458,8 @@ fn invalid_changes_are_rejected() {
         Change::DeleteTenant { tenant: DEFAULT },
         set_quota(SHOP, Quota::IngressBytesPerS, Some(0)),
         create_user(SHOP, "ANONYMOUS", Role::User),
+        create_user(SHOP, "*", Role::User),
+        create_user(SHOP, "with:password", Role::User),
         create_user(SHOP, "dana", Role::User),
         create_user(TenantId(2), "new", Role::User),
         set_role(SHOP, "bob", Role::Operator),

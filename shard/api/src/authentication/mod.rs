@@ -9,6 +9,7 @@
 //!    from the memory pools.
 //! 2. Password hashes and signatures are never computed on a core.
 //! 3. A connection closes within two sweep intervals after its login expires or the core learns of a revocation.
+//!    Until then, no request fails with a final error because of that, so a client with valid credentials loses nothing.
 
 mod session;
 mod verifier;

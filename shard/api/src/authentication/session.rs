@@ -182,7 +182,12 @@ impl Session {
             _ => {
                 let host = self.client.to_string();
                 let principal = shard.image(|image| image.registry().principal(&login.user, host));
-                let service = Service::new(shard, principal.ok_or(CREDENTIALS_CHANGED)?, routing);
+                let principal = Principal {
+                    // The session of an old password ends when that password is dropped.
+                    version: Some(login.version),
+                    ..principal.ok_or(CREDENTIALS_CHANGED)?
+                };
+                let service = Service::new(shard, principal, routing);
                 self.sessions
                     .authenticated
                     .borrow_mut()
@@ -215,14 +220,23 @@ impl Session {
             let error = self.check_transport().err().unwrap_or(AuthError::Missing);
             return Err(self.record_failure("none", "", error));
         };
-        let user = certificate
+        let subject = certificate
             .as_ref()
-            .ok()
-            .and_then(|certificate| certificate.user.as_deref());
-        user.ok_or(AuthError::InvalidCertificate)
-            .and_then(|user| Login::external(&self.shard, user))
+            .map_or("", |certificate| &certificate.subject);
+        let login = certificate
+            .as_ref()
+            .map_err(|error| *error)
+            .and_then(|certificate| {
+                let mut logins = certificate
+                    .user_names()
+                    .map(|name| Login::external(&self.shard, name));
+                logins
+                    .find(Result::is_ok)
+                    .unwrap_or(Err(AuthError::UnknownSubject))
+            });
+        login
             .and_then(|login| self.log_in("certificate", login, routing))
-            .map_err(|error| self.record_failure("certificate", user.unwrap_or_default(), error))
+            .map_err(|error| self.record_failure("certificate", subject, error))
     }
 
     /// The service for a verified signed URL, which lifts the limits that precede a login. `None` if the

@@ -10,10 +10,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_engine::ids::CredentialVersion;
-use corelog_engine::tenant::{Role, ScramCredential, ScramMechanism};
+use corelog_engine::tenant::{Role, ScramMechanism, User};
 use corelog_engine::time::Wall;
+use corelog_net::auth::password::Accepted;
 use corelog_net::auth::token::{SigningKey, Token, TokenValidator};
-use corelog_net::auth::{AuthError, CredentialHasher, Credentials, password};
+use corelog_net::auth::{AuthError, CredentialHasher, Credentials};
 use corelog_runtime::{clock, timeout};
 
 use crate::counters::Counter;
@@ -41,12 +42,7 @@ pub(crate) struct Login {
 }
 
 impl Login {
-    /// A login with the user's current credential version, or `None` if there is no such user.
-    pub(super) fn current(shard: &Shard, user: &str) -> Option<Self> {
-        Some(Self::new(user, credential_version(shard, user)?))
-    }
-
-    /// Like [`Self::current`], for the subject of a token or a certificate.
+    /// The login of the subject of a token or a certificate.
     pub(super) fn external(shard: &Shard, subject: &str) -> Result<Self, AuthError> {
         let version = shard.image(|image| {
             let user = image.registry().user(subject)?;
@@ -58,7 +54,8 @@ impl Login {
         ))
     }
 
-    fn new(user: &str, version: CredentialVersion) -> Self {
+    /// The login that the password of this version proves.
+    pub(crate) fn new(user: &str, version: CredentialVersion) -> Self {
         Self {
             version,
             user: user.into(),
@@ -79,13 +76,10 @@ impl Login {
     pub(super) fn is_revoked(&self, shard: &Shard, verifier: &Verifier) -> bool {
         let tokens = verifier.tokens.borrow();
         let key = self.key.as_ref().zip(tokens.as_ref());
-        credential_version(shard, &self.user) != Some(self.version)
+        let accepts = |user: &User| user.accepts(self.version);
+        !shard.image(|image| image.registry().user(&self.user).is_some_and(accepts))
             || key.is_some_and(|(key, tokens)| !tokens.contains(key))
     }
-}
-
-fn credential_version(shard: &Shard, user: &str) -> Option<CredentialVersion> {
-    shard.image(|image| Some(image.registry().user(user)?.version))
 }
 
 /// The credential verifier of one core.
@@ -117,25 +111,13 @@ impl Verifier {
         self.reloaded.take().trigger();
     }
 
-    /// The user's stored credential or a decoy, and the login that a matching password proves.
-    pub fn credential(
-        shard: &Shard,
-        user: &str,
-        hash: ScramMechanism,
-    ) -> (ScramCredential, Option<Login>) {
-        let key = shard.image(|image| image.registry().decoy_key());
-        let decoy = password::decoy(hash, &key.unwrap_or_default().0, user);
-        let stored = shard.image(|image| {
-            let credentials = &image.registry().user(user)?.credentials;
-            credentials
-                .iter()
-                .find(|credential| credential.mechanism == hash)
-                .cloned()
-        });
-        match stored {
-            Some(stored) => (stored, Login::current(shard, user)),
-            None => (decoy, None),
-        }
+    /// The user's stored credentials, or a decoy.
+    pub fn credentials(shard: &Shard, user: &str, hash: ScramMechanism) -> Accepted {
+        shard.image(|image| {
+            let registry = image.registry();
+            let key = registry.decoy_key().unwrap_or_default();
+            Accepted::of(registry.user(user), user, hash, &key.0)
+        })
     }
 
     /// Verifies credentials that `client` sent. Calls `on_miss` if they are not cached.
@@ -159,20 +141,11 @@ impl Verifier {
         shard.counters.increment(Counter::CredentialVerification);
         let login = match credentials {
             Credentials::Password { user, password } => {
-                let (stored, logins): (Vec<_>, Vec<_>) = HASHES
-                    .iter()
-                    .map(|hash| Self::credential(shard, user, *hash))
-                    .unzip();
+                let stored = HASHES.map(|hash| Self::credentials(shard, user, hash));
                 let password = password.as_bytes().to_vec();
-                let find = move || {
-                    stored
-                        .iter()
-                        .position(|credential| password::verify(credential, &password))
-                };
-                let matched = permit.run(find).await?;
-                matched
-                    .and_then(|index| logins[index].clone())
-                    .ok_or(AuthError::InvalidPassword)?
+                let find = move || stored.iter().find_map(|stored| stored.verify(&password));
+                let version = permit.run(find).await?;
+                Login::new(user, version.ok_or(AuthError::InvalidPassword)?)
             }
             Credentials::Token(token) => self.verify_token(shard, client, permit, token).await?,
         };

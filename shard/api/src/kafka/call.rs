@@ -137,8 +137,10 @@ pub(crate) enum Disconnect {
     /// A Produce request with `acks=0` was rejected. Closing the connection is the protocol's only
     /// way to signal this.
     Acks0Rejected(Rejection),
-    /// The control lease or the session has ended. No error code is retriable in every API, but a closed connection is.
+    /// The control lease has ended. No error code is retriable in every API, but a closed connection is.
     StaleCredentials,
+    /// The credentials of the session were revoked.
+    Revoked,
     /// A response could not be encoded.
     Encode(corelog_wire::EncodeError),
     /// A topic that the client publishes to has had a cutover. The end of the connection makes it refresh its metadata.
@@ -175,6 +177,7 @@ impl Disconnect {
             | Self::Io(_)
             | Self::Encode(_)
             | Self::StaleCredentials
+            | Self::Revoked
             | Self::Cutover
             | Self::Stopping => {
                 return None;
@@ -226,7 +229,8 @@ impl fmt::Display for Disconnect {
             Self::Acks0Rejected(rejection) => {
                 write!(f, "produce request with acks=0 rejected: {rejection}")
             }
-            Self::StaleCredentials => f.write_str("the control lease or the session has ended"),
+            Self::StaleCredentials => f.write_str("the control lease has ended"),
+            Self::Revoked => f.write_str("the user's credentials have changed"),
             Self::Encode(error) => write!(f, "failed to encode response: {error}"),
             Self::Cutover => f.write_str("the producer must learn of added partitions"),
             Self::Stopping => f.write_str("the broker is shutting down"),
@@ -235,6 +239,20 @@ impl fmt::Display for Disconnect {
 }
 
 impl Call {
+    /// Checks that the session may still be served.
+    pub fn check_session(&self, api: ApiKey) -> Result<(), Disconnect> {
+        if self.service.is_revoked() {
+            return Err(Disconnect::Revoked);
+        }
+        // `corelog cluster health` finds the HTTP listeners with these requests.
+        let is_diagnostic = matches!(
+            api,
+            ApiKey::ApiVersions | ApiKey::Metadata | ApiKey::DescribeConfigs
+        );
+        let lease = self.service.check_control_lease(is_diagnostic);
+        lease.map_err(|_| Disconnect::StaleCredentials)
+    }
+
     /// The broker's external HTTP address, if it has one and the client uses the external listener.
     pub fn external_http(&self) -> Option<String> {
         if self.addressing == Addressing::External {
@@ -348,6 +366,10 @@ impl Call {
         match encoded {
             Ok(encoded) => {
                 if let Some(code) = encoded.first_error_code() {
+                    // The session may have ended during the request, and a client would take the error as final.
+                    if let Err(reason) = self.check_session(api) {
+                        return ResponseAction::Close(reason);
+                    }
                     let counter = Counter::KafkaError(api.name(), code.name());
                     self.shard.counters.increment(counter);
                 }

@@ -94,6 +94,11 @@ impl Service {
         }
     }
 
+    /// Whether the credentials with which the principal logged in were revoked. Adapters then close the connection.
+    pub fn is_revoked(&self) -> bool {
+        self.is_revocable() && self.with_authorizer(|authorizer, _| authorizer.is_revoked())
+    }
+
     /// Fails if the credentials are stale or revoked, so that a list that is filtered by access may be incomplete.
     pub fn require_session(&self) -> Result<(), Rejection> {
         self.check_control_lease(false)?;

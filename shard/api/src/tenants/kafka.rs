@@ -128,7 +128,9 @@ pub(crate) async fn alter_credentials(
     call: &Call,
     request: AlterUserScramCredentialsRequest,
 ) -> AlterUserScramCredentialsResponse {
-    let users = scram_credentials::alterations(&request);
+    let mut users = Vec::from_iter(scram_credentials::alterations(&request));
+    // A change to the caller's own credentials ends the session, and with it the right to make the others.
+    users.sort_by_key(|(user, _)| user.as_str() == call.service.principal().name);
     let admitted = admit(
         call,
         own_tenant(call, TenantAccess::AlterUsers),

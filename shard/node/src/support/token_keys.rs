@@ -128,6 +128,7 @@ impl KeyLoader {
         let policy = TokenPolicy {
             issuer: settings.oauth_issuer.clone(),
             audience: settings.oauth_audience.clone(),
+            audience_claim: settings.oauth_audience_claim.clone(),
             subject_claim: settings.oauth_subject_claim.clone(),
         };
         Ok(TokenValidator::new(policy, &document)?)

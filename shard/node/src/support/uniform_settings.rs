@@ -32,6 +32,10 @@ pub(super) fn collect(settings: &Settings, round_trip_ms: u64) -> BTreeMap<Strin
     if settings.accepts_tokens() {
         values.extend([
             ("oauth_audience", settings.oauth_audience.clone()),
+            (
+                "oauth_audience_claim",
+                settings.oauth_audience_claim.clone(),
+            ),
             ("oauth_issuer", settings.oauth_issuer.clone()),
             ("oauth_subject_claim", settings.oauth_subject_claim.clone()),
         ]);

@@ -49,8 +49,12 @@ impl Registry {
 
     /// Checks that the author may make the change and that it preserves the registry's invariants.
     pub(crate) fn check(&self, author: Option<&Author>, change: &RegistryChange) -> Checked {
-        if author.is_some_and(|author| !self.is_permitted(author, change)) {
-            return Err(Rejection::ClusterAuthorizationFailed(None).into());
+        if let Some(author) = author {
+            let user = self.user(&author.name);
+            let user = user.filter(|user| user.accepts(author.version));
+            if !self.is_permitted(author, user.ok_or(Rejection::CredentialsStale)?, change) {
+                return Err(Rejection::ClusterAuthorizationFailed(None).into());
+            }
         }
         check_count("credential versions", self.last_version.0, u64::MAX - 1)?;
         match change {
@@ -111,11 +115,7 @@ impl Registry {
 
     /// The service layer has authorized the request already, on an older image. This check does not
     /// use the authorizer, because its result must be the same in every build.
-    fn is_permitted(&self, author: &Author, change: &RegistryChange) -> bool {
-        let current = self.user(&author.name);
-        let Some(user) = current.filter(|user| user.accepts(author.version)) else {
-            return false;
-        };
+    fn is_permitted(&self, author: &Author, user: &User, change: &RegistryChange) -> bool {
         let administers = |tenant: &TenantId| user.role == Role::Admin && *tenant == user.tenant;
         let is_cluster_wide = |name: &str| {
             let target = self

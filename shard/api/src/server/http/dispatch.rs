@@ -17,7 +17,7 @@ use hyper::header::{
     HeaderName, HeaderValue, RETRY_AFTER, TRANSFER_ENCODING, X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::http::request::Parts;
-use hyper::{Request, Response, StatusCode, Version};
+use hyper::{Method, Request, Response, StatusCode, Version};
 
 use super::{handlers, throttle};
 use crate::connection_limit::ConnectionSlot;
@@ -52,6 +52,7 @@ pub(super) async fn serve_request(
     let (parts, body) = request.into_parts();
     let id = request_id(&parts.headers);
     let has_body = has_body(&parts);
+    let is_read = parts.method == Method::GET;
     let mut response_stream = None;
     let (label, api_response, reservation, closes_connection) =
         match parse_head(&shard, service, stream, parts, body) {
@@ -77,6 +78,15 @@ pub(super) async fn serve_request(
                         })
                     }
                     Err(rejection) => Err(rejection.into()),
+                };
+                let is_revoked = service.is_revoked();
+                context.closes_connection |= is_revoked;
+                // A listing omits what the principal may not see, which is everything after a revocation.
+                let result = if is_revoked && is_read {
+                    context.response_stream = None;
+                    Err(Rejection::CredentialsStale.into())
+                } else {
+                    result
                 };
                 let result = result.map_err(|problem| {
                     problem

@@ -139,12 +139,19 @@ pub(super) async fn serve(
         // After a half-close or during shutdown, the client may still be waiting for responses.
         timeout(DRAIN_TIMEOUT, queue.drained()).await;
     }
-    if matches!(reader_close_reason, Disconnect::Cutover) {
+    if matches!(
+        reader_close_reason,
+        Disconnect::Cutover | Disconnect::Revoked
+    ) {
         close_without_loss(&connection.stream, &queue).await;
     }
     // The remaining responses cannot be delivered. Dropping them cancels waiting fetches and joins.
     writer.cancel().await;
-    writer_close_reason.take().unwrap_or(reader_close_reason)
+    let reason = writer_close_reason.take().unwrap_or(reader_close_reason);
+    if matches!(reason, Disconnect::Revoked) {
+        shard.counters.increment(Counter::SessionClosed("revoked"));
+    }
+    reason
 }
 
 /// Answers the requests that were started, and discards the later ones. A producer then sends exactly those again, so even

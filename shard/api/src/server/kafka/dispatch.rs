@@ -65,7 +65,7 @@ pub(super) async fn handle_request(
     client_id: Option<WireString>,
     body: Bytes,
 ) -> Result<Pending, Disconnect> {
-    check_control_lease(&call, api)?;
+    call.check_session(api)?;
     let version = call.version;
     Ok(match api {
         ApiKey::Produce => {
@@ -219,17 +219,6 @@ pub(super) async fn handle_request(
     })
 }
 
-fn check_control_lease(call: &Call, api: ApiKey) -> Result<(), Disconnect> {
-    // `corelog cluster health` finds the HTTP listeners with these requests.
-    let is_diagnostic = matches!(
-        api,
-        ApiKey::ApiVersions | ApiKey::Metadata | ApiKey::DescribeConfigs
-    );
-    call.service
-        .check_control_lease(is_diagnostic)
-        .map_err(|_| Disconnect::StaleCredentials)
-}
-
 /// Runs a handler that never waits, and whose response is small.
 fn immediate<R: Request>(
     call: Call,
@@ -276,13 +265,14 @@ type ErasedHandler = Box<dyn FnOnce(&Call) -> LocalBoxFuture<'_, Box<dyn ErasedR
 /// The part of [`defer`] that is compiled once for all APIs.
 fn defer_erased(call: Call, api: ApiKey, is_listing: bool, handler: ErasedHandler) -> Pending {
     Pending::deferred(async move {
-        // The lease may have ended while the earlier requests were running.
-        if let Err(reason) = check_control_lease(&call, api) {
+        // The session may have ended while the earlier requests were running.
+        if let Err(reason) = call.check_session(api) {
             return ResponseAction::Close(reason);
         }
         let response = handler(&call).await;
         if is_listing && call.service.require_session().is_err() {
-            return ResponseAction::Close(Disconnect::StaleCredentials);
+            let reason = call.check_session(api).err();
+            return ResponseAction::Close(reason.unwrap_or(Disconnect::StaleCredentials));
         }
         call.reserve_and_respond(&*response).await
     })

@@ -252,12 +252,12 @@ impl<'a> Exchange<'a> {
     ) -> Result<(Login, String), Disconnect> {
         let first = ClientFirst::parse(message)?;
         self.user.clone_from(&first.user);
-        let (credential, login) = Verifier::credential(self.shard, &first.user, hash);
+        let accepted = Verifier::credentials(self.shard, &first.user, hash);
         let nonce = format!("{:032x}", u128::from_be_bytes(random_id()));
-        let challenge = first.challenge(credential, &nonce);
+        let challenge = first.challenge(accepted, &nonce);
         self.send(challenge.message(), 0).await?;
-        let last_message = challenge.verify(&self.receive().await?)?;
-        Ok((login.ok_or(AuthError::InvalidPassword)?, last_message))
+        let (last_message, version) = challenge.verify(&self.receive().await?)?;
+        Ok((Login::new(&first.user, version), last_message))
     }
 
     /// Receives a message of the mechanism.

@@ -1,0 +1,153 @@
+//! Changes of passwords under the sessions that use them.
+
+use std::cell::Cell;
+use std::io::Write;
+use std::net::TcpStream;
+
+use corelog_harness::access::Access;
+use corelog_harness::wait;
+use corelog_steps::security::authentication::{count, is_served, read_until_closed, whoami};
+use corelog_steps::security::{OPERATOR, batch, password};
+use corelog_wire::{AlterUserScramCredentialsRequest, ErrorCode, ScramCredentialUpsertion};
+use serde_json::{Value, json};
+
+use crate::security::{Secured, Setup};
+
+/// One core, so that every change is visible when its request returns.
+fn start() -> (Secured, Access) {
+    let secured = Setup::standalone().cores(1).start();
+    let alice = secured.create_user("default", "alice", "admin");
+    secured.create_topic("alice", "orders", 1);
+    (secured, alice)
+}
+
+fn change_alice(secured: &Secured, change: Value) {
+    secured.change("PATCH", "/v1/users/alice", &change);
+}
+
+#[test]
+fn same_password_changes_nothing_and_a_new_one_closes_the_session_without_an_error() {
+    let (secured, alice) = start();
+    let mut kafka = secured.kafka(0, &alice);
+    change_alice(&secured, json!({ "password": password("alice") }));
+    let published = kafka.produce("orders", 0, batch(1, 1)).unwrap();
+    assert_eq!(published.error_code, ErrorCode::NONE);
+
+    change_alice(&secured, json!({ "password": "new" }));
+    kafka.produce("orders", 0, batch(1, 1)).unwrap_err();
+    assert_eq!(whoami(&secured, &alice), Err(401));
+}
+
+#[test]
+fn deletion_of_a_user_closes_its_session_without_an_error() {
+    let (secured, alice) = start();
+    let [mut producer, mut lister] = [(); 2].map(|()| secured.kafka(0, &alice));
+    secured.change("DELETE", "/v1/users/alice", &Value::Null);
+    producer.produce("orders", 0, batch(1, 1)).unwrap_err();
+    lister.metadata().unwrap_err();
+}
+
+#[test]
+fn http_request_that_a_revocation_overtakes_can_be_retried() {
+    let (secured, alice) = start();
+    let body = json!({ "messages": [{ "payload": "x" }] }).to_string();
+    let logins = || count(&secured, "corelog_authentications", "Basic");
+    let before = logins();
+    let mut socket = TcpStream::connect(secured.broker(0).http_address()).unwrap();
+    write!(
+        socket,
+        "POST /v1/topics/orders/messages:publish HTTP/1.1\r\nhost: x\r\nauthorization: {}\r\n\
+         content-type: application/json\r\ncontent-length: {}\r\n\r\n",
+        alice.login.unwrap().authorization(),
+        body.len()
+    )
+    .unwrap();
+    // Each reading of the metric is a login too.
+    let readings = Cell::new(0);
+    wait::until("alice has logged in", || {
+        readings.set(readings.get() + 1);
+        logins() > before + readings.get()
+    });
+    change_alice(&secured, json!({ "password": "new" }));
+    // The broker may have closed the connection already.
+    let _ = socket.write_all(body.as_bytes());
+    let response = read_until_closed(&socket);
+    assert!(
+        response.is_empty() || response.contains("credentials_stale"),
+        "{response}"
+    );
+}
+
+#[test]
+fn kept_password_works_until_it_is_dropped() {
+    let (secured, old) = start();
+    let new = secured.anonymous().with_password("alice", "new");
+    let mut before = secured.kafka(0, &old);
+    // Repeating the command must not make the new password the old one.
+    for _ in 0..2 {
+        change_alice(
+            &secured,
+            json!({ "password": "new", "old_password": "keep" }),
+        );
+    }
+    change_alice(&secured, json!({ "password": "new" }));
+    assert_eq!(
+        secured.get(OPERATOR, "/v1/users/alice")["has_old_password"],
+        true
+    );
+    let [mut during, mut current] = [&old, &new].map(|access| secured.kafka(0, access));
+    assert_eq!(
+        [&mut before, &mut during, &mut current].map(is_served),
+        [true; 3]
+    );
+    assert_eq!(whoami(&secured, &old).unwrap(), "alice");
+
+    change_alice(&secured, json!({ "old_password": "drop" }));
+    assert_eq!(
+        [&mut before, &mut during, &mut current].map(is_served),
+        [false, false, true]
+    );
+    assert_eq!(whoami(&secured, &old), Err(401));
+    assert_eq!(
+        secured.get(OPERATOR, "/v1/users/alice")["has_old_password"],
+        false
+    );
+
+    let keep = json!({ "old_password": "keep" });
+    assert_eq!(
+        secured
+            .request(0, &new, "PATCH", "/v1/users/alice", &keep)
+            .status,
+        400
+    );
+}
+
+#[test]
+fn kafka_request_replaces_a_kept_password_and_changes_its_sender_last() {
+    let (secured, old) = start();
+    let bob = secured.create_user("default", "bob", "user");
+    let mut kafka = secured.kafka(0, &old);
+    change_alice(
+        &secured,
+        json!({ "password": "new", "old_password": "keep" }),
+    );
+    let upsertion = |name: &str| ScramCredentialUpsertion {
+        name: name.into(),
+        mechanism: 1,
+        iterations: 4_096,
+        salt: vec![1; 16].into(),
+        salted_password: vec![2; 32].into(),
+    };
+    let mut of_bob = secured.kafka(0, &bob);
+    let request = AlterUserScramCredentialsRequest {
+        upsertions: vec![upsertion("alice"), upsertion("bob")],
+        ..AlterUserScramCredentialsRequest::default()
+    };
+    let results = kafka.request(&request, 0).unwrap().results;
+    assert_eq!(
+        Vec::from_iter(results.iter().map(|result| result.error_code)),
+        [ErrorCode::NONE; 2]
+    );
+    assert_eq!([&mut kafka, &mut of_bob].map(is_served), [false; 2]);
+    assert_eq!(whoami(&secured, &old), Err(401));
+}
