@@ -148,7 +148,8 @@ fn find_expiry(body: &str) -> Option<SystemTime> {
         Some((_, rest)) => rest.split('<').next()?,
         None => body.split_once("\"Expiration\"")?.1.split('"').nth(1)?,
     };
-    Some(time.trim().parse::<jiff::Timestamp>().ok()?.into())
+    let seconds = time.trim().parse::<jiff::Timestamp>().ok()?.as_second();
+    SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds.try_into().ok()?))
 }
 
 #[cfg(test)]
