@@ -13,6 +13,10 @@ const SCALAR_BYTES: [usize; 2] = [32, 48];
 pub const NOT_PEM: &str = "expected an unencrypted private key in PEM format; decrypt a key with `openssl pkey -in FILE`, or convert \
      a PKCS#12 keystore with `openssl pkcs12 -in FILE -nocerts -noenc`";
 
+/// The error for a certificate of version 1 or 2.
+pub const OLD_VERSION: &str = "the certificate is older than X.509 version 3; convert it with `openssl x509 -x509toreq -in FILE -key KEY | \
+     openssl x509 -req -CA ca.pem -CAkey ca.key -days 365 -extfile <(echo subjectAltName=DNS:HOST)`";
+
 /// Adds the public key of `certificate` to an ECDSA key that lacks its own, as those of Java's keytool do (RFC 5915, section 3).
 /// Returns `None` for every other key. All values are DER, and the result keeps the format of `key`: PKCS#8 or SEC 1.
 ///
@@ -46,15 +50,12 @@ pub fn with_public_key(key: &[u8], certificate: &[u8]) -> Option<Vec<u8>> {
 /// Checks that a DER certificate has version 3. One that cannot be parsed is left to rustls.
 ///
 /// # Errors
-/// The command that issues it again.
+/// [`OLD_VERSION`].
 pub fn check_version(certificate: &[u8]) -> Result<(), &'static str> {
     let version =
         Certificate::from_der(certificate).map(|parsed| parsed.tbs_certificate().version());
     if version.is_ok_and(|version| version != Version::V3) {
-        return Err(
-            "the certificate is older than X.509 version 3; its CA can convert it for the same key with \
-             `openssl x509 -in FILE -CA ca.pem -CAkey ca.key -days 365 -extfile <(echo subjectAltName=DNS:HOST)`",
-        );
+        return Err(OLD_VERSION);
     }
     Ok(())
 }

@@ -48,12 +48,10 @@ static PEER_VERSIONS: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
 pub struct TlsState {
     /// For the Kafka and HTTP listeners.
     pub client: Loaded<ListenerTls>,
-    /// For connections between brokers.
+    /// For connections between brokers. Its status includes the file of the secrets.
     pub peer: Loaded<PeerTls>,
     /// The cluster secrets. A standalone broker has a random one.
     pub secrets: Secrets,
-    /// The state of their file.
-    pub secrets_status: FileStatus,
 }
 
 /// The TLS configuration of the client listeners.
@@ -196,7 +194,7 @@ impl TlsFiles {
             .is_some_and(|files| files.poll("client"));
         let peer = self.peer.as_mut().is_some_and(|files| files.poll("peer"));
         let secrets = match &mut self.secrets {
-            SecretSource::File(file) => file.poll("secret"),
+            SecretSource::File(file) => file.poll("peer"),
             SecretSource::Fixed(_) => false,
         };
         client || peer || secrets
@@ -204,15 +202,20 @@ impl TlsFiles {
 
     /// The configurations from the last valid files.
     pub fn state(&self) -> Arc<TlsState> {
-        let (secrets, secrets_status) = match &self.secrets {
-            SecretSource::File(file) => (file.config.clone(), file.status.clone()),
-            SecretSource::Fixed(secrets) => (secrets.clone(), FileStatus::default()),
+        let mut peer = loaded(self.peer.as_ref());
+        let secrets = match &self.secrets {
+            SecretSource::File(file) => {
+                peer.status.reloads += file.status.reloads;
+                peer.status.reload_failures += file.status.reload_failures;
+                peer.status.is_stale |= file.status.is_stale;
+                &file.config
+            }
+            SecretSource::Fixed(secrets) => secrets,
         };
         Arc::new(TlsState {
-            secrets,
-            secrets_status,
             client: loaded(self.client.as_ref()),
-            peer: loaded(self.peer.as_ref()),
+            peer,
+            secrets: secrets.clone(),
         })
     }
 }

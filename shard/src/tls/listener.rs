@@ -82,7 +82,10 @@ async fn handshake(
             if !outcome.is_rejection() {
                 return None;
             }
-            tracing::warn!(%client, ?protocol, %error, "TLS handshake failed");
+            // rustls passes this error of webpki on without a type of its own.
+            let is_old = error.to_string().contains("UnsupportedCertVersion");
+            let remedy = is_old.then_some(corelog_text::keys::OLD_VERSION);
+            tracing::warn!(%client, ?protocol, %error, remedy, "TLS handshake failed");
             Vec::new()
         }
     };

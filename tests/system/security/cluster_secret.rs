@@ -52,7 +52,7 @@ impl Rotation {
 
     /// Changes the file of one broker, and waits until `counter` shows that it has noticed.
     fn write(&self, index: usize, secrets: &[&str], counter: &str) {
-        let series = format!(r#"{counter}{{listener="secret"}}"#);
+        let series = format!(r#"{counter}{{listener="peer"}}"#);
         let count = || self.zones.brokers[index].counter(&series).unwrap();
         let before = count();
         fs::write(&self.files[index], secrets.join("\n---\n")).unwrap();
