@@ -2,6 +2,7 @@
 
 use corelog_engine::ids::TenantId;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::tenant::limits::USER_NAME_BYTES_MAX;
 use corelog_engine::tenant::{
     Action, RegistryChange, Role, Rotation, ScramCredential, TenantAccess, User, UserDescription,
     UserPatch,
@@ -106,7 +107,7 @@ impl Users<'_> {
             .service
             .authorize_tenant(TenantAccess::AlterUsers, tenant)?;
         self.authorize_user_change(name, Some(role))?;
-        let resource = format!("user {name:.255} tenant={tenant:.128}")
+        let resource = format!("{} tenant={tenant:.128}", describe_user(name))
             + &format!(" role={role:?}").to_lowercase();
         let allows_external_login = self.service.is_operator();
         if credentials.is_empty() && !allows_external_login {
@@ -161,7 +162,7 @@ impl Users<'_> {
     /// Deletes a user and its ACLs.
     pub async fn delete(self, name: &str) -> Result<(), DetailedRejection> {
         self.authorize_user_change(name, None)?;
-        let resource = format!("user {name:.255}");
+        let resource = describe_user(name);
         let name = name.to_owned();
         let scope = self.user_scope();
         let committed = self.service.change_registry(false, move |registry| {
@@ -269,9 +270,19 @@ impl Users<'_> {
     }
 }
 
+/// The user, for the audit log. A name with spaces is quoted, so that it cannot imitate the fields after it.
+fn describe_user(name: &str) -> String {
+    let name = &name[..name.floor_char_boundary(USER_NAME_BYTES_MAX)];
+    if name.contains([' ', '"']) {
+        format!("user {name:?}")
+    } else {
+        format!("user {name}")
+    }
+}
+
 /// The user and its changes without secrets, for the audit log.
 fn describe_patch(name: &str, patch: &UserPatch, mode: PatchMode) -> String {
-    let mut text = format!("user {name:.255}");
+    let mut text = describe_user(name);
     text.extend(
         patch
             .role
