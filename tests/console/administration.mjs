@@ -161,6 +161,27 @@ await run(async ({ page, api, send, open, follow, see, seeAll, click, fill, choo
   const identity = await api("GET", "whoami", undefined, { authorization: `Basic ${btoa(`alice:${password}`)}` });
   assert.deepEqual([identity.tenant, identity.role], ["shop", "admin"]);
 
+  const status = async () => (await send("GET", "whoami", undefined, { authorization: `Basic ${btoa(`alice:${password}`)}` })).status();
+  await click("Change alice");
+  await fill("Password", "the next password");
+  await fill("Repeat the password", "the next password");
+  await dialog.getByRole("checkbox").check();
+  await submit("Save");
+  await see("set, old one kept", row("alice"));
+  assert.equal(await status(), 200);
+  await click("Change alice");
+  await dialog.getByRole("checkbox").check();
+  await submit("Save");
+  await until("the old password is revoked", async () => (await status()) === 401);
+
+  const workload = "spiffe://example.org/a b";
+  await click("Create user");
+  await fill("Name", workload);
+  await submit("Create");
+  await click(`Delete ${workload}`);
+  await submit("Delete user");
+  assert.equal((await send("GET", `users/${encodeURIComponent(workload)}`)).status(), 404);
+
   // Deleting the rule with wildcards leaves the rule that they cover.
   const wildcard = { user: "*", resource_type: "topic", resource: "*", operation: "all" };
   await api("POST", "tenants/shop/acls", { acls: [wildcard] });
