@@ -117,7 +117,7 @@ def check_name_lookups():
     run("cc", "-shared", "-nostdlib", "-xc", "-", "-o", "libnss_trap.so.2", input=trap)
     Path("nsswitch.conf").write_text("".join(f"{database}: trap files\n" for database in ("hosts", "services", "passwd", "group")))
     script = 'mount --bind nsswitch.conf /etc/nsswitch.conf; mount --bind /dev/null /etc/resolv.conf; exec "$@"'
-    for command in (["./corelog", "topic", "list"], ["./corelog-bench", "bench", "publish"]):
+    for command in (["./corelog", "topic", "list"], ["./corelog-bench", "bench", "publish", "--topic=orders"]):
         for host, expected in (("localhost", "refused"), ("unknown.invalid", "lookup")):
             # Without HOME, a program may look for its user.
             variables = ["env", "-u", "HOME", f"LD_LIBRARY_PATH={Path.cwd()}", f"CORELOG_BOOTSTRAP={host}:1"]
