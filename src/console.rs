@@ -19,7 +19,6 @@ const FILES: &[(&str, &[u8])] = embedded![
     "src/line_endings.js",
     "src/main.js",
     "src/permissions.js",
-    "src/protobuf_imports.json",
     "src/schemas.js",
     "src/schemas/avro.js",
     "src/schemas/limits.js",

@@ -3,7 +3,9 @@
 //! A frame is a zero byte, a big-endian schema id of four bytes, and the encoded data. Producers choose both the data
 //! and the schemas, so every failure, including a panic in a library, is only a reason to print the bytes instead.
 //!
-//! The console has the same limits (`console/src/schemas/limits.js`). The tests of both read `tests/data/hostile_frames.json`.
+//! The broker simplifies each schema, so the differences between registries concern neither this module nor the console. The
+//! console has the same limits (`console/src/schemas/limits.js`). The tests of both read `tests/data/schema_frames.json` and
+//! `tests/data/hostile_frames.json`.
 
 mod avro;
 mod bounded_json;
@@ -32,7 +34,6 @@ use crate::output::Output;
 use crate::table::bytes_text;
 
 const DATA_BYTES_MAX: usize = 1 << 20;
-const NAME_BYTES_MAX: usize = 512;
 const REASON_CHARS_MAX: usize = 300;
 const CACHED_SCHEMAS_MAX: usize = 256;
 /// Failed lookups are remembered for this long.
@@ -45,22 +46,37 @@ const NOTES_MAX: usize = 20;
 /// The schema parsers are recursive. Only the pages that they touch use memory.
 const PARSER_STACK_BYTES: usize = 256 << 20;
 
+/// The part of a message that has a frame.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MessagePart {
+    Key,
+    Value,
+}
+
+/// Identifies a schema. In a registry with schema contexts, the meaning of an id depends on the topic and the part.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SchemaAddress {
+    topic: String,
+    part: MessagePart,
+    id: u32,
+}
+
 /// A key or value in the Confluent framing.
-#[derive(Clone, Copy)]
 pub struct Frame<'a> {
-    pub schema_id: u32,
+    pub schema: SchemaAddress,
     data: &'a [u8],
 }
 
 impl<'a> Frame<'a> {
     /// Ids start at 1, so a small integer of eight bytes is not a frame.
-    pub fn parse(bytes: &'a [u8]) -> Option<Self> {
+    pub fn parse(topic: &str, part: MessagePart, bytes: &'a [u8]) -> Option<Self> {
         let (id, data) = bytes.strip_prefix(&[0])?.split_first_chunk()?;
-        let id = i32::from_be_bytes(*id);
-        (id > 0).then_some(Self {
-            schema_id: id.cast_unsigned(),
-            data,
-        })
+        let id = u32::try_from(i32::from_be_bytes(*id))
+            .ok()
+            .filter(|id| *id > 0)?;
+        let topic = topic.to_owned();
+        let schema = SchemaAddress { topic, part, id };
+        Some(Self { schema, data })
     }
 }
 
@@ -96,8 +112,11 @@ pub type Loaded = Result<Option<Codec>, String>;
 
 impl Codec {
     /// Gets a schema from a broker and parses it. It blocks.
-    pub fn load(admin: &AdminClient, topic: &str, id: u32) -> Loaded {
-        let schema = match admin.call(&operations::get_schema(topic, id)) {
+    pub fn load(admin: &AdminClient, address: &SchemaAddress) -> Loaded {
+        let lookup = operations::get_schema(&address.topic, address.id)
+            .with_parameter("key", &(address.part == MessagePart::Key).to_string())
+            .with_parameter("simplified", "true");
+        let schema = match admin.call(&lookup) {
             Ok(schema) => schema,
             Err(AdminError::Rejected(problem)) if problem.kind == "no_schema_registry" => {
                 return Ok(None);
@@ -149,20 +168,12 @@ impl Codec {
     }
 }
 
-/// Limits a name in a schema. The parsers copy it into the full name of everything in its scope.
-fn check_name(name: &str) -> Result<(), String> {
-    if name.len() > NAME_BYTES_MAX {
-        return Err(format!("a name exceeds {NAME_BYTES_MAX} bytes"));
-    }
-    Ok(())
-}
-
 /// The schemas that were loaded, and the lookups that failed recently.
 #[derive(Default)]
 pub struct SchemaCache {
-    codecs: BTreeMap<u32, Codec>,
+    codecs: BTreeMap<SchemaAddress, Codec>,
     has_no_registry: bool,
-    failures: BTreeMap<u32, String>,
+    failures: BTreeMap<SchemaAddress, String>,
     first_failure: Option<Instant>,
     /// The time that the lookups in `failures` took.
     failure_time: Duration,
@@ -171,8 +182,8 @@ pub struct SchemaCache {
 
 impl SchemaCache {
     /// Whether the caller should load this schema before it decodes a frame.
-    pub fn needs(&mut self, id: u32) -> bool {
-        if self.has_no_registry || self.codecs.contains_key(&id) {
+    pub fn needs(&mut self, schema: &SchemaAddress) -> bool {
+        if self.has_no_registry || self.codecs.contains_key(schema) {
             return false;
         }
         if self
@@ -183,23 +194,23 @@ impl SchemaCache {
             self.failures.clear();
             self.failure_time = Duration::ZERO;
         }
-        !self.failures.contains_key(&id)
+        !self.failures.contains_key(schema)
             && self.failures.len() < FAILURES_MAX
             && self.failure_time < FAILURE_TIME_MAX
     }
 
     /// Stores the result of a lookup that took `elapsed`.
-    pub fn insert(&mut self, id: u32, loaded: Loaded, elapsed: Duration) {
+    pub fn insert(&mut self, schema: SchemaAddress, loaded: Loaded, elapsed: Duration) {
         match loaded {
             Ok(Some(codec)) => {
                 if self.codecs.len() >= CACHED_SCHEMAS_MAX {
                     self.codecs.pop_first();
                 }
-                self.codecs.insert(id, codec);
+                self.codecs.insert(schema, codec);
             }
             Ok(None) => self.has_no_registry = true,
             Err(reason) => {
-                self.failures.insert(id, reason);
+                self.failures.insert(schema, reason);
                 self.first_failure.get_or_insert_with(Instant::now);
                 self.failure_time += elapsed;
             }
@@ -217,8 +228,8 @@ impl SchemaCache {
     }
 
     /// Returns `None` if there is no registry.
-    pub fn decode(&self, Frame { schema_id, data }: Frame<'_>) -> Option<Decoded> {
-        let json = match (self.codecs.get(&schema_id), self.failures.get(&schema_id)) {
+    pub fn decode(&self, Frame { schema, data }: Frame<'_>) -> Option<Decoded> {
+        let json = match (self.codecs.get(&schema), self.failures.get(&schema)) {
             (Some(codec), _) => codec.decode(data),
             _ if self.has_no_registry => return None,
             (None, Some(reason)) => Err(reason.clone()),
@@ -226,7 +237,10 @@ impl SchemaCache {
         };
         // A reason can quote the schema or the data.
         let json = json.map_err(|reason| format!("{reason:.REASON_CHARS_MAX$}"));
-        Some(Decoded { schema_id, json })
+        Some(Decoded {
+            schema_id: schema.id,
+            json,
+        })
     }
 }
 
@@ -255,11 +269,13 @@ impl SchemaDecoder {
         WithDecoded {
             message_key_decoded: self.decode(
                 topic,
+                MessagePart::Key,
                 message.message_key.as_deref(),
                 message.message_key_base64.as_deref(),
             ),
             payload_decoded: self.decode(
                 topic,
+                MessagePart::Value,
                 message.payload.as_deref(),
                 message.payload_base64.as_deref(),
             ),
@@ -270,32 +286,49 @@ impl SchemaDecoder {
     /// Like [`Self::attach`], for an item that has only a key.
     pub fn attach_key<T>(&self, topic: &str, key: &Key, item: T) -> WithDecoded<T> {
         WithDecoded {
-            message_key_decoded: self.decode(topic, key.text.as_deref(), key.base64.as_deref()),
+            message_key_decoded: self.decode(
+                topic,
+                MessagePart::Key,
+                key.text.as_deref(),
+                key.base64.as_deref(),
+            ),
             payload_decoded: None,
             item,
         }
     }
 
     /// Decodes a field that the API returns as text or in base64. A frame can be valid UTF-8.
-    pub fn decode(&self, topic: &str, text: Option<&str>, base64: Option<&str>) -> Option<Decoded> {
+    pub fn decode(
+        &self,
+        topic: &str,
+        part: MessagePart,
+        text: Option<&str>,
+        base64: Option<&str>,
+    ) -> Option<Decoded> {
         let binary = base64.and_then(|encoded| BASE64_STANDARD.decode(encoded).ok());
-        self.decode_bytes(topic, binary.as_deref().or(text.map(str::as_bytes))?)
+        self.decode_bytes(topic, part, binary.as_deref().or(text.map(str::as_bytes))?)
     }
 
     /// Decodes bytes for an output format that has no room for the reason of a failure.
-    pub fn decode_or_note(&self, topic: &str, bytes: &[u8], output: Output) -> Option<Decoded> {
-        let decoded = self.decode_bytes(topic, bytes)?;
+    pub fn decode_or_note(
+        &self,
+        topic: &str,
+        part: MessagePart,
+        bytes: &[u8],
+        output: Output,
+    ) -> Option<Decoded> {
+        let decoded = self.decode_bytes(topic, part, bytes)?;
         self.cache.borrow_mut().note_failure(&decoded, output);
         Some(decoded)
     }
 
-    fn decode_bytes(&self, topic: &str, bytes: &[u8]) -> Option<Decoded> {
-        let frame = Frame::parse(bytes)?;
+    fn decode_bytes(&self, topic: &str, part: MessagePart, bytes: &[u8]) -> Option<Decoded> {
+        let frame = Frame::parse(topic, part, bytes)?;
         let mut cache = self.cache.borrow_mut();
-        if cache.needs(frame.schema_id) {
+        if cache.needs(&frame.schema) {
             let started_at = Instant::now();
-            let loaded = Codec::load(&self.admin, topic, frame.schema_id);
-            cache.insert(frame.schema_id, loaded, started_at.elapsed());
+            let loaded = Codec::load(&self.admin, &frame.schema);
+            cache.insert(frame.schema.clone(), loaded, started_at.elapsed());
         }
         cache.decode(frame)
     }
@@ -338,24 +371,19 @@ pub fn decoded_text(decoded: Option<&Decoded>, text: Option<&str>, base64: Optio
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
 
+    use corelog_net::operations::schemas::simplify;
+    use corelog_steps::schemas::expand;
+
     use super::*;
 
-    /// Joins the parts of a text in `hostile_frames.json`. A part is a string, or a count and the parts to repeat.
-    fn expand(parts: &[Value]) -> String {
-        let expand_part = |part: &Value| match part.as_array() {
-            Some(repeated) => expand(&repeated[1..]).repeat(repeated[0].as_u64().unwrap() as usize),
-            None => part.as_str().unwrap().to_owned(),
-        };
-        parts.iter().map(expand_part).collect()
-    }
-
     fn decode_case(case: &Value) -> Result<String, String> {
-        let text = |field: &str| expand(case[field].as_array().unwrap());
+        let text = |field: &str| expand(&case[field]);
         let schema =
             json!({ "format": case["format"], "definition": text("schema"), "references": [] });
         let data = Vec::from_iter(text("data").chars().map(|byte| u8::try_from(byte).unwrap()));
-        let codec = Codec::parse(serde_json::from_value(schema).unwrap());
-        codec
+        let mut schema = serde_json::from_value(schema).unwrap();
+        simplify(&mut schema)?;
+        Codec::parse(schema)
             .map_err(|reason| format!("invalid schema: {reason}"))?
             .decode(&data)
     }
@@ -387,7 +415,10 @@ mod tests {
     #[test]
     fn short_values_and_small_integers_are_not_frames() {
         for bytes in [&b""[..], &[0, 0, 0, 7], &7_u64.to_be_bytes(), b"hello"] {
-            assert!(Frame::parse(bytes).is_none(), "{bytes:?}");
+            assert!(
+                Frame::parse("t", MessagePart::Value, bytes).is_none(),
+                "{bytes:?}"
+            );
         }
     }
 
@@ -395,12 +426,17 @@ mod tests {
     fn many_or_slow_failures_pause_lookups() {
         for (count, elapsed) in [(FAILURES_MAX as u32, Duration::ZERO), (1, FAILURE_TIME_MAX)] {
             let mut cache = SchemaCache::default();
-            for id in 0..count {
-                assert!(cache.needs(id));
-                cache.insert(id, Err(String::new()), elapsed);
-                assert!(!cache.needs(id));
+            let address = |id| SchemaAddress {
+                topic: "t".into(),
+                part: MessagePart::Value,
+                id,
+            };
+            for schema in (0..count).map(address) {
+                assert!(cache.needs(&schema));
+                cache.insert(schema.clone(), Err(String::new()), elapsed);
+                assert!(!cache.needs(&schema));
             }
-            assert!(!cache.needs(count));
+            assert!(!cache.needs(&address(count)));
         }
     }
 }

@@ -29,7 +29,7 @@ const FORMATS = {
   json: ["JSON Schema", () => ({ compile: () => decodeJson })],
 };
 
-/** The promises of `load` by user, topic and id. */
+/** The promises of `load` by user and address. */
 const codecs = new Map();
 /** The `error` and the `elapsedMs` of recent failed lookups. */
 const failures = [];
@@ -49,29 +49,30 @@ function schemaIdOf({ text, base64 }) {
 /** Whether a field, which the API returns as `text` or as `base64`, starts like a frame. */
 export const isFramed = (field) => schemaIdOf(field) > 0;
 
-async function load(topic, schemaId) {
-  const schema = await get(path`v1/topics/${topic}/schemas/${schemaId}`);
+async function load({ topic, isKey, schemaId }) {
+  const schema = await get(path`v1/topics/${topic}/schemas/${schemaId}`, { query: { key: isKey, simplified: true } });
   const [format, importModule] = FORMATS[schema.format];
   const { compile } = await importModule();
   try {
-    return { format, decode: await compile(schema) };
+    return { format, decode: compile(schema) };
   } catch (error) {
     throw new Error(`invalid schema: ${error.message}`);
   }
 }
 
-async function codecOf(topic, schemaId) {
-  const key = JSON.stringify([credentials.get(), topic, schemaId]);
+/** In a registry with schema contexts, the meaning of the `schemaId` of `address` depends on its `topic` and `isKey`. */
+async function codecOf(address) {
+  const key = JSON.stringify([credentials.get(), address]);
   if (codecs.has(key)) return codecs.get(key);
   // One lookup runs at a time, which leaves the browser's connections to the rest of the page.
-  const codec = lastLookup.then(() => loadUnlessPaused(topic, schemaId));
+  const codec = lastLookup.then(() => loadUnlessPaused(address));
   lastLookup = codec.catch(() => setTimeout(() => codecs.delete(key), FAILURE_MS));
   if (codecs.size >= CACHED_SCHEMAS_MAX) codecs.delete(codecs.keys().next().value);
   codecs.set(key, codec);
   return codec;
 }
 
-async function loadUnlessPaused(topic, schemaId) {
+async function loadUnlessPaused(address) {
   const lastError = failures.at(-1)?.error;
   if (isUnconfigured(lastError)) throw lastError;
   const failureTimeMs = failures.reduce((sum, { elapsedMs }) => sum + elapsedMs, 0);
@@ -80,7 +81,7 @@ async function loadUnlessPaused(topic, schemaId) {
   }
   const startedMs = performance.now();
   try {
-    return await load(topic, schemaId);
+    return await load(address);
   } catch (error) {
     failures.push({ error, elapsedMs: performance.now() - startedMs });
     setTimeout(() => failures.shift(), FAILURE_MS);
@@ -90,14 +91,14 @@ async function loadUnlessPaused(topic, schemaId) {
 
 /**
  * Returns `{ schemaId, format, json }` with the text of the JSON, or `{ schemaId, error }`. Returns null if the field is
- * not a frame or the tenant has no registry. The user must be allowed to read `topic`.
+ * not a frame or the tenant has no registry. The user must be allowed to read `topic`. A key has `isKey`.
  */
 export async function decodeField(topic, field) {
   const schemaId = schemaIdOf(field);
   if (schemaId <= 0) return null;
   let codec;
   try {
-    codec = await codecOf(topic, schemaId);
+    codec = await codecOf({ topic, isKey: field.isKey, schemaId });
   } catch (error) {
     return isUnconfigured(error) ? null : { schemaId, error: error.message };
   }
@@ -130,7 +131,7 @@ function hintOf(typed) {
 export async function withStoredKey(topic, filter, scan) {
   const typed = filter?.message_key;
   if (typed === undefined) return filter;
-  const fieldOf = (message) => ({ text: message.message_key, base64: message.message_key_base64 });
+  const fieldOf = (message) => ({ text: message.message_key, base64: message.message_key_base64, isKey: true });
   const shown = async (message) => (await decodeField(topic, fieldOf(message)))?.json;
   // After an error, the caller's own request reports it.
   const { value: sample = [] } = await scan().next().catch(() => ({}));

@@ -6,7 +6,9 @@ use std::sync::mpsc::SyncSender;
 use std::time::Duration;
 
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_net::operations::schemas::{RegisteredSchema, SchemaError, registry_url};
+use corelog_net::operations::schemas::{
+    RegisteredSchema, SchemaError, SchemaRequest, registry_url,
+};
 use corelog_runtime::channel::{Reply, Sender, reply};
 use corelog_runtime::timeout;
 
@@ -35,8 +37,8 @@ impl KeyReloader {
 pub struct Lookup {
     /// The URL of the tenant's registry.
     pub url: String,
-    /// The schema's id in that registry.
-    pub id: u32,
+    /// The schema in that registry.
+    pub request: SchemaRequest,
     /// Closed once the core has stopped waiting.
     pub reply: Reply<Result<RegisteredSchema, SchemaError>>,
 }
@@ -61,11 +63,19 @@ impl SchemaRelay {
     }
 
     /// Looks up a schema in the registry of `tenant`. It is called on a core.
-    pub async fn get(&self, tenant: &str, id: u32) -> Result<RegisteredSchema, SchemaError> {
+    pub async fn get(
+        &self,
+        tenant: &str,
+        request: SchemaRequest,
+    ) -> Result<RegisteredSchema, SchemaError> {
         let url = registry_url(&self.url, tenant).ok_or(SchemaError::NoRegistry)?;
         let (reply, response) = reply();
         self.lookups
-            .try_send(Lookup { url, id, reply })
+            .try_send(Lookup {
+                url,
+                request,
+                reply,
+            })
             .map_err(|_| overloaded())?;
         let response = timeout(LOOKUP_TIMEOUT, response)
             .await

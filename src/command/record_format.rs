@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use super::spool::Spool;
 use crate::escape::{escape_json, write_escaped};
 use crate::output::Output;
-use crate::schemas::{Decoded, SchemaDecoder};
+use crate::schemas::{Decoded, MessagePart, SchemaDecoder};
 
 /// The results for a key and a value that have a schema.
 #[derive(Default)]
@@ -103,16 +103,17 @@ impl<'a> HttpRecord<'a> {
         format: &RecordFormat,
         output: Output,
     ) -> DecodedFields {
-        let decode =
-            |bytes: Option<&[u8]>| decoder.decode_or_note(&self.message.topic, bytes?, output);
+        let decode = |part, bytes: Option<&[u8]>| {
+            decoder.decode_or_note(&self.message.topic, part, bytes?, output)
+        };
         DecodedFields {
             key: if format.decodes_key() {
-                decode(self.key.as_deref())
+                decode(MessagePart::Key, self.key.as_deref())
             } else {
                 None
             },
             value: if format.decodes_value() {
-                decode(self.value.as_deref())
+                decode(MessagePart::Value, self.value.as_deref())
             } else {
                 None
             },

@@ -12,7 +12,7 @@ use super::http_client::ConnectionArguments;
 use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
-use crate::schemas::{Key, SchemaDecoder, decoded_text};
+use crate::schemas::{Key, MessagePart, SchemaDecoder, decoded_text};
 use crate::units::format_time;
 
 /// Arguments of `trace`.
@@ -156,7 +156,13 @@ fn format_message(topic: &str, message: &TracedMessage, decoder: &SchemaDecoder)
     );
     let text = message.message_key.as_deref();
     let base64 = message.message_key_base64.as_deref();
-    let key = decoded_text(decoder.decode(topic, text, base64).as_ref(), text, base64);
+    let key = decoded_text(
+        decoder
+            .decode(topic, MessagePart::Key, text, base64)
+            .as_ref(),
+        text,
+        base64,
+    );
     heading.extend((!key.is_empty()).then(|| format!("key {key}")));
     heading.extend(message.message_id.iter().map(|id| format!("id {id}")));
     heading.extend(

@@ -7,14 +7,16 @@ use std::error::Error;
 use apache_avro::reader::datum::GenericDatumReader;
 use apache_avro::schema::{NamesRef, ResolvedSchema};
 use apache_avro::types::Value;
-use apache_avro::{BigDecimal, Schema};
+use apache_avro::validator::{self, EnumSymbolNameValidator, RecordFieldNameValidator};
+use apache_avro::{AvroResult, BigDecimal, Schema};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use corelog_api::schemas::RegisteredSchema;
 use serde::ser::Error as _;
 use serde::{Serialize, Serializer};
+use serde_json::json;
 
-use super::{bounded_json, check_name};
+use super::bounded_json;
 
 /// The memory for one decoded value. A few bytes can declare an array of any length.
 const VALUE_BYTES_MAX: usize = 64 << 20;
@@ -25,33 +27,55 @@ const DEPTH_MAX: usize = 3 * (bounded_json::DEPTH_MAX + 1);
 /// A decimal with more bytes or a larger scale is shown as bytes, because formatting takes quadratic time.
 const DECIMAL_SIZE_MAX: usize = 100;
 
+/// Accepts the field names and symbols that older versions of Avro did not check.
+struct AnyName;
+
+impl EnumSymbolNameValidator for AnyName {
+    fn validate(&self, _: &str) -> AvroResult<()> {
+        Ok(())
+    }
+}
+
+impl RecordFieldNameValidator for AnyName {
+    fn validate(&self, _: &str) -> AvroResult<()> {
+        Ok(())
+    }
+}
+
 pub struct AvroCodec {
-    root: Box<Schema>,
-    references: Vec<Schema>,
+    /// A record with a field for each reference, and a last one for the schema. The library would parse a list of schemas in
+    /// random order, and could then miss a type that is nested in another reference.
+    definitions: Box<Schema>,
 }
 
 impl AvroCodec {
     pub fn new(schema: &RegisteredSchema) -> Result<Self, String> {
+        // These settings are global, and only the first call takes effect.
         apache_avro::util::max_allocation_bytes(VALUE_BYTES_MAX);
         apache_avro::util::max_decode_recursion_depth(DEPTH_MAX);
-        let definitions: Vec<String> = schema
-            .references
-            .iter()
-            .map(|reference| simplified(&reference.definition))
-            .collect::<Result<_, _>>()?;
-        let definition = simplified(&schema.definition)?;
-        let (root, references) = Schema::parse_str_with_list(&definition, definitions)
-            .map_err(|error| error.to_string())?;
+        let _ = validator::set_enum_symbol_name_validator(Box::new(AnyName));
+        let _ = validator::set_record_field_name_validator(Box::new(AnyName));
+        let references = schema.references.iter();
+        let definitions = references.map(|reference| &reference.definition);
+        let mut fields = Vec::new();
+        for definition in definitions.chain([&schema.definition]) {
+            let kind: serde_json::Value =
+                serde_json::from_str(definition).map_err(|error| error.to_string())?;
+            fields.push(json!({ "name": fields.len().to_string(), "type": kind }));
+        }
+        let record = json!({ "type": "record", "name": "Definitions", "fields": fields });
+        let definitions = Schema::parse(record).map_err(|error| error.to_string())?;
         Ok(Self {
-            root: Box::new(root),
-            references,
+            definitions: Box::new(definitions),
         })
     }
 
     pub fn decode(&self, mut data: &[u8]) -> Result<String, Box<dyn Error>> {
-        let schema = &*self.root;
-        let schemas: Vec<&Schema> = self.references.iter().chain([schema]).collect();
-        let resolved = ResolvedSchema::new_with_schemata(schemas)?;
+        let Schema::Record(record) = &*self.definitions else {
+            unreachable!("the definitions are not a record");
+        };
+        let schema = &record.fields.last().expect("no schema is defined").schema;
+        let resolved = ResolvedSchema::new(&self.definitions)?;
         let names = &resolved.get_names().clone();
         let value = &if matches!(schema, Schema::Bytes) {
             // The serializers write such a value without its length.
@@ -74,28 +98,6 @@ impl AvroCodec {
             }
             .serialize(serializer)
         })
-    }
-}
-
-/// Removes the defaults, which a reader with the writer's schema does not need. The parser rejects invalid ones that
-/// registries accept, and expands nested ones in exponential time.
-fn simplified(definition: &str) -> Result<String, String> {
-    let mut schema = serde_json::from_str(definition).map_err(|error| error.to_string())?;
-    simplify(&mut schema)?;
-    Ok(schema.to_string())
-}
-
-fn simplify(schema: &mut serde_json::Value) -> Result<(), String> {
-    for key in ["name", "namespace"] {
-        check_name(schema[key].as_str().unwrap_or_default())?;
-    }
-    match schema {
-        serde_json::Value::Array(items) => items.iter_mut().try_for_each(simplify),
-        serde_json::Value::Object(fields) => {
-            fields.remove("default");
-            fields.values_mut().try_for_each(simplify)
-        }
-        _ => Ok(()),
     }
 }
 

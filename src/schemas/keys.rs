@@ -12,7 +12,7 @@ use corelog_api::search::SearchRequest;
 use corelog_client::admin::AdminError;
 use serde_json::Value;
 
-use super::SchemaDecoder;
+use super::{MessagePart, SchemaDecoder};
 use crate::failure::Failure;
 use crate::output::{Output, Unit};
 
@@ -73,7 +73,12 @@ impl SchemaDecoder {
             return Ok(vec![typed]);
         };
         let shown = |key: &Key| {
-            let decoded = self.decode(topic, key.text.as_deref(), key.base64.as_deref())?;
+            let decoded = self.decode(
+                topic,
+                MessagePart::Key,
+                key.text.as_deref(),
+                key.base64.as_deref(),
+            )?;
             serde_json::from_str::<Value>(&decoded.json.ok()?).ok()
         };
         // After an error, the caller's own request reports it, or needs fewer partitions and succeeds.

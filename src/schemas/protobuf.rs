@@ -12,10 +12,10 @@ use prost_reflect::{DynamicMessage, FileDescriptor, MessageDescriptor, Serialize
 use protox::Compiler;
 use protox::file::{ChainFileResolver, File, FileResolver, GoogleFileResolver};
 
-use super::{bounded_json, check_name};
+use super::bounded_json;
 
-/// Files that registries provide themselves, so that schemas import them without a reference.
-const IMPLICIT_IMPORTS: &str = include_str!("../../console/src/protobuf_imports.json");
+/// The compiler copies a name into the full name of everything in its scope.
+const NAME_BYTES_MAX: usize = 512;
 /// The registry has no file name for the schema of a message.
 const ROOT_FILE: &str = "(schema)";
 
@@ -49,6 +49,8 @@ fn simplify_file(file: &mut FileDescriptorProto) -> Result<(), String> {
     file.options = None;
     file.source_code_info = None;
     file.service.clear();
+    // Karapace lets a file use the types that its imports import.
+    file.public_dependency = (0..).take(file.dependency.len()).collect();
     for field in &mut file.extension {
         field.options = None;
     }
@@ -110,6 +112,13 @@ fn checked_full_name(scope: &str, name: &str) -> Result<String, String> {
     Ok(full_name)
 }
 
+fn check_name(name: &str) -> Result<(), String> {
+    if name.len() > NAME_BYTES_MAX {
+        return Err(format!("a name exceeds {NAME_BYTES_MAX} bytes"));
+    }
+    Ok(())
+}
+
 /// Whether this is a built-in option such as `map_entry` or `allow_alias`.
 fn is_flag(option: &UninterpretedOption) -> bool {
     option.identifier_value.is_some()
@@ -118,14 +127,9 @@ fn is_flag(option: &UninterpretedOption) -> bool {
 
 impl ProtobufCodec {
     pub fn new(schema: RegisteredSchema) -> Result<Self, String> {
-        let mut sources: BTreeMap<String, String> =
-            serde_json::from_str(IMPLICIT_IMPORTS).map_err(|error| error.to_string())?;
-        sources.extend(
-            schema
-                .references
-                .into_iter()
-                .map(|reference| (reference.name, reference.definition)),
-        );
+        let references = schema.references.into_iter();
+        let mut sources =
+            BTreeMap::from_iter(references.map(|reference| (reference.name, reference.definition)));
         sources.insert(ROOT_FILE.to_owned(), schema.definition);
         let mut resolver = ChainFileResolver::new();
         resolver.add(GoogleFileResolver::new());

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Records frames of confluent-kafka's serializers, the responses of a registry and the expected JSON.
 
-    pip install 'confluent-kafka[avro,json,protobuf]==2.16.2' grpcio-tools
+    pip install 'confluent-kafka[avro,json,protobuf]==2.16.2' grpcio-tools googleapis-common-protos
     tests/clients/schema_frames.py > tests/data/schema_frames.json
 """
 
@@ -52,6 +52,33 @@ message Order {
 message Wrapper { google.protobuf.Any inner = 1; Wrapper next = 2; }
 """,
 }
+
+# A value of each type whose file is built into the registries, by the name of that file.
+GOOGLE_TYPES = {
+    "calendar_period": ("CalendarPeriod", "WEEK"),
+    "color": ("Color", {"red": 0.5, "alpha": {"value": 0.25}}),
+    "date": ("Date", {"year": 2026, "month": 7, "day": 1}),
+    "datetime": ("DateTime", {"hours": 7, "time_zone": {"id": "Europe/Oslo"}}),
+    "dayofweek": ("DayOfWeek", "MONDAY"),
+    "decimal": ("Decimal", {"value": "1.5"}),
+    "expr": ("Expr", {"expression": "x"}),
+    "fraction": ("Fraction", {"numerator": 7, "denominator": 8}),
+    "interval": ("Interval", {"start_time": {"seconds": 7}}),
+    "latlng": ("LatLng", {"latitude": 0.5}),
+    "money": ("Money", {"currency_code": "EUR"}),
+    "month": ("Month", "JANUARY"),
+    "phone_number": ("PhoneNumber", {"short_code": {"region_code": "NO", "number": "112"}}),
+    "postal_address": ("PostalAddress", {"region_code": "NO", "address_lines": ["a"]}),
+    "quaternion": ("Quaternion", {"x": 0.5}),
+    "timeofday": ("TimeOfDay", {"hours": 7}),
+}
+PROTO_FILES["shop/types.proto"] = "\n".join(
+    ['syntax = "proto3";']
+    + [f'import "google/type/{file}.proto";' for file in GOOGLE_TYPES]
+    + ["message Types {"]
+    + [f"  google.type.{kind} {file} = {number};" for number, (file, (kind, _)) in enumerate(GOOGLE_TYPES.items(), 1)]
+    + ["}"]
+)
 
 client = SchemaRegistryClient.new_client({"url": "mock://"})
 responses = {}
@@ -148,7 +175,7 @@ def compile_protobuf():
         flags = ["-I.", f"-I{site.getsitepackages()[0]}", "--python_out=."]
         subprocess.run([sys.executable, "-m", "grpc_tools.protoc", *flags, *PROTO_FILES], cwd=directory, check=True)
         sys.path.insert(0, directory)
-        return importlib.import_module("shop.order_pb2")
+        return importlib.import_module("shop.order_pb2"), importlib.import_module("shop.types_pb2")
 
 
 def protobuf(message):
@@ -156,7 +183,7 @@ def protobuf(message):
 
 
 def add_protobuf():
-    shop = compile_protobuf()
+    shop, types = compile_protobuf()
     line = shop.Order.Line(sku="a", change=-2)
     order = shop.Order(
         order_id=2**53 + 1,
@@ -170,7 +197,8 @@ def add_protobuf():
     )
     wrapper = shop.Wrapper()
     wrapper.inner.Pack(line)
-    for name, message in [("first", order), ("nested", line), ("second", wrapper)]:
+    built_in = types.Types(**{file: value for file, (_, value) in GOOGLE_TYPES.items()})
+    for name, message in [("first", order), ("nested", line), ("second", wrapper), ("built-in", built_in)]:
         shown = json_format.MessageToDict(message, always_print_fields_with_no_presence=True, preserving_proto_field_name=True)
         add(f"{name} Protobuf message", protobuf(message), json=shown)
     for _ in range(70):
@@ -212,6 +240,111 @@ def add_protobuf_maps():
     add("Protobuf map with an entry type", written + b"\0\x0a\x06\x0a\x01k\x12\x01v", json={"labels": {"k": "v"}})
 
 
+def add_served(name, schema_id, schema, data, references=None, **expected):
+    """Adds a frame of a schema that registries serve, but that the serializers here would not register.
+
+    A string is a Protobuf file, and anything else an Avro schema. `references` has such schemas by name.
+    """
+
+    def response(schema):
+        return {"schemaType": "PROTOBUF", "schema": schema} if isinstance(schema, str) else {"schema": json.dumps(schema)}
+
+    responses[f"/schemas/ids/{schema_id}"] = root = response(schema)
+    for index, (reference, definition) in enumerate((references or {}).items()):
+        subject = f"{schema_id}-{index}"
+        root.setdefault("references", []).append({"name": reference, "subject": subject, "version": 1})
+        responses[f"/subjects/{subject}/versions/1"] = response(definition)
+    add(name, schema_id.to_bytes(5, "big") + data, **expected)
+
+
+def add_older_avro():
+    """Registries validate a schema only when it is registered, and their rules have become stricter."""
+    state = {"type": "enum", "name": "2nd-state", "symbols": ["new", "in-progress"], "default": "gone"}
+    schema = avro_record("Order-v1", **{"order-id": "int", "gr\u00f6\u00dfe": state, "again": "db-1.shop.2nd-state"})
+    schema["namespace"] = "db-1.shop"
+    shown = {"order-id": 1, "gr\u00f6\u00dfe": "in-progress", "again": "new"}
+    add_served("Avro with invalid names", 820, schema, b"\x02\x02\0", json=shown)
+
+    field = {"name": "code", "type": {"type": {"type": "int"}}, "order": "any", "aliases": ["a-b"], "doc": 7}
+    schema = {"type": "error", "name": "Failure", "namespace": None, "aliases": ["a-b"], "fields": [field]}
+    add_served("Avro with invalid attributes", 821, schema, b"\x02", json={"code": 1})
+
+    unused = [{"type": "enum", "name": "Empty", "symbols": []}, avro_record("Never", none=[])]
+    add_served("Avro with empty types", 822, avro_record("Box", used=["int", *unused]), b"\0\x02", json={"used": 1})
+
+    plain = {"type": "enum", "name": "Plain", "namespace": "", "symbols": ["A"]}
+    schema = avro_record("Box", first=plain, second="Plain", third={"type": "Plain"})
+    add_served("Avro type without a namespace", 823, schema, b"\0\0\0", json={"first": "A", "second": "A", "third": "A"})
+
+    unit = {"type": "enum", "name": "Unit", "symbols": ["KG"]}
+    references = {
+        "shop.A": avro_record("A", unit=unit),
+        "shop.B": avro_record("B", unit="Unit"),
+        "shop.C": [avro_record("C", unit=unit), "null"],
+    }
+    shown = {name: {"unit": "KG"} for name in "abc"}
+    schema = avro_record("Box", a="A", b="B", c="C")
+    add_served("Avro references that share a type", 824, schema, b"\0\0\0", references, json=shown)
+
+
+def add_avro_logical_types():
+    def logical(name, kind, /, **attributes):
+        return {"type": kind, "logicalType": name, **attributes}
+
+    fields = {
+        "no_precision": (logical("decimal", "bytes", scale=2), b"\x02\x07", "Bw=="),
+        "large_scale": (logical("decimal", "bytes", precision=1, scale=2), b"\x02\x07", "Bw=="),
+        "price": (logical("decimal", "fixed", name="Price", size=1, precision=2, scale=1), b"\x07", "0.7"),
+        "cost": ("Price", b"\xff", "-0.1"),
+        "no_uuid": (logical("uuid", "string"), b"\x02X", "X"),
+        "uuid": (logical("uuid", "fixed", name="Id", size=16), bytes(range(16)), "00010203-0405-0607-0809-0a0b0c0d0e0f"),
+        "date": (logical("date", "string"), b"\x02X", "X"),
+        "duration": (logical("duration", "fixed", name="Span", size=12), bytes(12), "A" * 16),
+    }
+    schema = avro_record("Box", **{name: kind for name, (kind, _, _) in fields.items()})
+    data = b"".join(data for _, data, _ in fields.values())
+    add_served("Avro logical types", 825, schema, data, json={name: shown for name, (_, _, shown) in fields.items()})
+
+
+def add_protobuf_imports():
+    text = """syntax = "proto3";
+import "confluent/types/decimal.proto";
+import "confluent/type/variant.proto";
+import "google/protobuf/type.proto";
+message Row { confluent.type.Decimal price = 1; confluent.type.Variant any = 2; google.protobuf.Field.Kind kind = 3; }
+"""
+    shown = {"price": {"value": "Bw==", "precision": 0, "scale": 0}, "any": {"metadata": "", "value": ""}, "kind": "TYPE_DOUBLE"}
+    add_served("Confluent's Protobuf types", 830, text, b"\0\x0a\x03\x0a\x01\x07\x12\0\x18\x01", json=shown)
+
+    text = 'syntax = "proto3"; import "base.proto"; message Row { google.type.Month indirect = 1; }'
+    references = {"base.proto": 'syntax = "proto3"; import "google/type/month.proto";'}
+    add_served("indirect Protobuf import", 831, text, b"\0\x08\x01", references, json={"indirect": "JANUARY"})
+
+    text = 'syntax = "proto3"; import "google/type/month.proto"; message Row { google.type.Month own = 1; }'
+    references = {"google/type/month.proto": 'syntax = "proto3"; package google.type; enum Month { OTHER = 0; }'}
+    add_served("replaced Protobuf import", 832, text, b"\0", references, json={"own": "OTHER"})
+
+    text = """syntax = "proto2";
+package shop;
+message Row { optional int32 size = 1 [default = 5]; optional group Part = 2 { optional int32 n = 1; } extensions 10 to 20; }
+extend Row { optional int32 extra = 10; }
+"""
+    shown = {"part": {"n": 1}, "[shop.extra]": 7}
+    add_served("Protobuf group and extension", 833, text, b"\0\x13\x08\x01\x14\x50\x07", json=shown)
+
+
+def add_context():
+    """The id has another schema in the default context, which the registry returns unless it is told the subject."""
+    add_served("Avro in a context", 840, avro_record("Box", in_default_context="int"), b"\x02", json={"in_context": {"n": 1}})
+    responses["/subjects/%3A.eu%3Apart/versions/1"] = {"schema": json.dumps(avro_record("Part", n="int"))}
+    for subject in ["t-value", "k-key"]:
+        responses[f"/schemas/ids/840?subject={subject}"] = {
+            "subject": f":.eu:{subject}",
+            "schema": json.dumps(avro_record("Box", in_context="Part")),
+            "references": [{"name": "shop.Part", "subject": "part", "version": 1}],
+        }
+
+
 def add_json():
     value = {"id": 7, "note": "a\nb"}
     frame = serialize(JSONSerializer(json.dumps({"title": "Order", "type": "object"}), client), value)
@@ -239,4 +372,8 @@ add_avro_defaults()
 add_json()
 add_unusable_schemas()
 add_protobuf_maps()
+add_older_avro()
+add_avro_logical_types()
+add_protobuf_imports()
+add_context()
 print(json.dumps({"registry": responses, "cases": cases}, indent=1))

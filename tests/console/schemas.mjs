@@ -6,8 +6,6 @@ import { input, run } from "./browser.mjs";
 
 const { cases } = JSON.parse(await readFile(input.recording, "utf8"));
 const hostile = JSON.parse(await readFile(new URL("../data/hostile_frames.json", import.meta.url), "utf8"));
-/** Above the ids of the recording. */
-const FIRST_HOSTILE_ID = 10_000;
 
 /** Joins the parts of a text in hostile_frames.json. A part is a string, or a count and the parts to repeat. */
 const expand = (parts) => parts.map((part) => (Array.isArray(part) ? expand(part.slice(1)).repeat(part[0]) : part)).join("");
@@ -51,17 +49,19 @@ await run(async ({ page, api, open, follow, see, click, fill, card, dialog }) =>
     else assert.deepEqual(decoded.json && JSON.parse(decoded.json), json, description);
   }
 
+  // The id of a key can belong to another context than the same id of a value.
+  const decodeKey = async (base64) => (await import("/console/src/schemas.js")).decodeField("t", { base64, isKey: true });
+  const inContext = cases.find(({ name }) => name === "Avro in a context");
+  assert.equal((await page.evaluate(decodeKey, inContext.frame)).json, '{"in_default_context":1}');
+
   const measure = async (base64) => {
     const { json, error } = await (await import("/console/src/schemas.js")).decodeField("t", { base64 });
     return { json_bytes: json?.length, error };
   };
   const mismatches = [];
-  for (const [index, { name, format, schema, data, json_bytes, error }] of hostile.cases.entries()) {
-    const id = FIRST_HOSTILE_ID + index;
-    const json = { format, definition: expand(schema), references: [] };
-    await page.route(`**/v1/topics/t/schemas/${id}*`, (route) => route.fulfill({ json }));
+  for (const [index, { name, data, json_bytes, error }] of hostile.cases.entries()) {
     const frame = Buffer.from(`\0\0\0\0\0${expand(data)}`, "latin1");
-    frame.writeInt32BE(id, 1);
+    frame.writeInt32BE(input.firstHostileId + index, 1);
     const result = await page.evaluate(measure, frame.toString("base64"));
     const isExpected = error ? result.error?.includes(error) : result.json_bytes === json_bytes;
     if (!isExpected) mismatches.push(`${name}: ${JSON.stringify(result).slice(0, 300)}`);

@@ -8,12 +8,32 @@ use base64::prelude::BASE64_STANDARD;
 use corelog_harness::broker::{Broker, Options, binary};
 use corelog_harness::network::Isolation;
 use corelog_harness::wait;
-use corelog_steps::schemas::serve_registry;
+use corelog_steps::schemas::{expand, serve_registry};
 use serde_json::{Value, json};
 
 use crate::console::run_scenario;
 
 const RECORDING: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/schema_frames.json");
+
+/// The id of the first schema of `hostile_frames.json`. It is above those of the recording.
+const FIRST_HOSTILE_ID: usize = 10_000;
+
+/// Serves the recorded responses and the hostile schemas. A response for a path with its query takes precedence.
+fn start_registry(mut responses: Value) -> String {
+    let hostile: Value = serde_json::from_str(include_str!("../data/hostile_frames.json")).unwrap();
+    for (id, case) in (FIRST_HOSTILE_ID..).zip(hostile["cases"].as_array().unwrap()) {
+        let format = case["format"].as_str().unwrap().to_uppercase();
+        responses[format!("/schemas/ids/{id}")] =
+            json!({ "schemaType": format, "schema": expand(&case["schema"]) });
+    }
+    serve_registry(move |path, head| {
+        let target = head[0].split(' ').nth(1).unwrap();
+        match responses.get(target).or(responses.get(path)) {
+            Some(response) => (200, response.to_string()),
+            None => (404, String::new()),
+        }
+    })
+}
 
 /// Starts a broker whose topic `t` has a message for each case. All keys are the frame of the first case.
 fn start(has_registry: bool) -> (Broker, Vec<Value>) {
@@ -21,10 +41,7 @@ fn start(has_registry: bool) -> (Broker, Vec<Value>) {
     let cases = recording["cases"].as_array().unwrap().clone();
     let mut options = Options::default();
     if has_registry {
-        let url = serve_registry(move |path, _| match recording["registry"].get(path) {
-            Some(response) => (200, response.to_string()),
-            None => (404, String::new()),
-        });
+        let url = start_registry(recording["registry"].clone());
         options
             .arguments
             .push(format!("--schema-registry-url={url}"));
@@ -234,8 +251,7 @@ fn frames_are_printed_unchanged_without_a_registry() {
 fn console_shows_frames_as_json_or_gives_the_reason() {
     let _isolation = Isolation::enter().unwrap();
     let (broker, _) = start(true);
-    run_scenario(
-        "schemas",
-        &json!({ "url": format!("http://{}", broker.http_address()), "recording": RECORDING }),
-    );
+    let url = format!("http://{}", broker.http_address());
+    let input = json!({ "url": url, "recording": RECORDING, "firstHostileId": FIRST_HOSTILE_ID });
+    run_scenario("schemas", &input);
 }

@@ -1,15 +1,13 @@
-// Converts Avro data to JSON with avsc.
+// Converts Avro data to JSON with avsc. The broker has simplified the schema.
 //
 // avsc compiles records and union branches with `new Function`, which the page's policy forbids, and it trusts the
 // lengths in the data. This module replaces those methods. They are private, so check them when avsc is upgraded.
 
-import { Buffer, Type, builtins } from "../../vendor/avro.js";
-import { checkDepth, checkName, stringify } from "./limits.js";
+import { Buffer, Type, builtins, utils } from "../../vendor/avro.js";
+import { stringify } from "./limits.js";
 
 /** Limits the records, arrays, maps and scalars of one message. A few bytes can declare an array of any length. */
 const VALUES_MAX = 500_000;
-/** The limit of the JSON parser in the command line. */
-const SCHEMA_DEPTH_MAX = 127;
 /** A decimal with more bytes or a larger scale is shown as bytes. */
 const DECIMAL_SIZE_MAX = 100;
 
@@ -21,6 +19,8 @@ function checkRoomFor(tap, count) {
   if (!(tap.values + count <= VALUES_MAX)) throw new Error(`the message has more than ${VALUES_MAX} values`);
 }
 
+// Older versions of Avro did not check field names and symbols.
+utils.isValidName = () => true;
 Type.prototype._createBranchConstructor = () => null;
 Object.assign(RecordType.prototype, {
   _createConstructor: () => null,
@@ -68,11 +68,11 @@ for (const { prototype } of Object.values(builtins)) {
 class DecimalType extends LogicalType {
   constructor(schema, options) {
     super(schema, options);
-    this.scale = schema.scale ?? 0;
+    this.scale = schema.scale;
   }
 
   _fromValue(bytes) {
-    if (!Buffer.isBuffer(bytes) || Math.max(bytes.length, this.scale) > DECIMAL_SIZE_MAX) return bytes;
+    if (Math.max(bytes.length, this.scale) > DECIMAL_SIZE_MAX) return bytes;
     const unscaled = BigInt.asIntN(bytes.length * 8, BigInt(`0x0${bytes.toString("hex")}`));
     const [sign, magnitude] = unscaled < 0 ? ["-", -unscaled] : ["", unscaled];
     const digits = String(magnitude).padStart(this.scale + 1, "0");
@@ -80,20 +80,16 @@ class DecimalType extends LogicalType {
   }
 }
 
-function reviveSchema(key, value) {
-  const isName = key === "name" || key === "namespace";
-  if (isName && typeof value === "string") checkName(value);
-  // A reader with the writer's schema needs no defaults.
-  return key === "default" ? undefined : value;
+class UuidType extends LogicalType {
+  _fromValue(bytes) {
+    return bytes.toString("hex").replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
+  }
 }
 
 /** Returns the function that decodes data of `schema`. */
 export function compile(schema) {
-  const options = { registry: Object.create(null), wrapUnions: true, logicalTypes: { decimal: DecimalType } };
-  function parse({ definition }) {
-    checkDepth(definition, SCHEMA_DEPTH_MAX);
-    return Type.forSchema(JSON.parse(definition, reviveSchema), options);
-  }
+  const options = { registry: Object.create(null), wrapUnions: true, logicalTypes: { decimal: DecimalType, uuid: UuidType } };
+  const parse = ({ definition }) => Type.forSchema(JSON.parse(definition), options);
   schema.references.forEach(parse);
   const type = parse(schema);
   // The serializers write a value of the type `bytes` without its length.

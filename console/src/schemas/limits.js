@@ -15,7 +15,7 @@ export function checkName(name) {
 }
 
 /** Limits the depth of JSON text, which need not be valid. */
-export function checkDepth(json, depthMax = DEPTH_MAX) {
+export function checkDepth(json) {
   let depth = 0;
   let isInString = false;
   for (let index = 0; index < json.length; index++) {
@@ -24,7 +24,7 @@ export function checkDepth(json, depthMax = DEPTH_MAX) {
     else if (character === "\\") index++;
     else if (!isInString && "{[".includes(character)) depth++;
     else if (!isInString && "}]".includes(character)) depth--;
-    if (depth > depthMax) throw new Error(`the JSON has more than ${depthMax} levels`);
+    if (depth > DEPTH_MAX) throw new Error(`the JSON has more than ${DEPTH_MAX} levels`);
   }
 }
 

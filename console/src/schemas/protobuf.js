@@ -4,7 +4,6 @@
 // without it, but needs descriptors. This module builds them from the parsed schemas.
 
 import { BinaryReader, create, createFileRegistry, fromBinary, parser, toJson, wellKnown } from "../../vendor/protobuf.js";
-import { get } from "../api.js";
 import { checkName, stringify } from "./limits.js";
 
 const { FieldDescriptorProto_Label: Label, FieldDescriptorProto_Type: FieldType, FileDescriptorSetSchema } = wellKnown;
@@ -34,6 +33,17 @@ function describeType(name, scope, kinds) {
   throw new Error(`unknown type ${name}`);
 }
 
+const describeExtensions = (scope, kinds) =>
+  scope.nestedArray
+    .filter((child) => child instanceof parser.Field)
+    .map(({ name, id, type, repeated, extend }) => ({
+      name,
+      number: id,
+      label: repeated ? Label.REPEATED : Label.OPTIONAL,
+      extendee: describeType(extend, scope, kinds).typeName,
+      ...describeType(type, scope, kinds),
+    }));
+
 function describeMessage(message, kinds) {
   const describe = (name, number, type) => ({ name, number, label: Label.OPTIONAL, ...describeType(type, message, kinds) });
   const nestedType = messagesOf(message).map((nested) => describeMessage(nested, kinds));
@@ -52,7 +62,8 @@ function describeMessage(message, kinds) {
   });
   const oneofDecl = message.oneofsArray.map(({ name }) => ({ name }));
   const options = { mapEntry: message.options?.map_entry === true };
-  return { name: message.name, field, oneofDecl, options, nestedType, enumType: describeEnums(message) };
+  const extension = describeExtensions(message, kinds);
+  return { name: message.name, field, extension, oneofDecl, options, nestedType, enumType: describeEnums(message) };
 }
 
 /** Returns the descriptors of the root file and its imports. `sources` has the text of each file by its import path. */
@@ -68,10 +79,13 @@ function describeFiles(sources) {
       declare(child);
     }
   }
+  function declareWellKnown({ kind, typeName, nestedMessages = [], nestedEnums = [] }) {
+    kinds.set(`.${typeName}`, kind === "enum" ? FieldType.ENUM : FieldType.MESSAGE);
+    [...nestedMessages, ...nestedEnums].forEach(declareWellKnown);
+  }
   function addWellKnown({ proto, dependencies, messages, enums }) {
     dependencies.forEach(addWellKnown);
-    for (const { typeName } of messages) kinds.set(`.${typeName}`, FieldType.MESSAGE);
-    for (const { typeName } of enums) kinds.set(`.${typeName}`, FieldType.ENUM);
+    [...messages, ...enums].forEach(declareWellKnown);
     files.set(proto.name, proto);
   }
   function add(name) {
@@ -91,7 +105,8 @@ function describeFiles(sources) {
     declare(scope);
     const syntax = scope.nestedArray.some((child) => child._edition === "proto3") ? "proto3" : "proto2";
     const messageType = messagesOf(scope).map((message) => describeMessage(message, kinds));
-    files.set(name, { name, package: parsed.package, syntax, dependency, messageType, enumType: describeEnums(scope) });
+    const extension = describeExtensions(scope, kinds);
+    files.set(name, { name, package: parsed.package, syntax, dependency, messageType, extension, enumType: describeEnums(scope) });
   }
   add(ROOT_FILE);
   return create(FileDescriptorSetSchema, { file: [...files.values()] });
@@ -111,11 +126,9 @@ function readMessageType(reader, file) {
 }
 
 /** Returns the function that decodes data of `schema`. */
-export async function compile(schema) {
-  // Registries provide these files themselves, so schemas import them without a reference.
-  const implicit = await get(new URL("../protobuf_imports.json", import.meta.url).href);
+export function compile(schema) {
   const references = schema.references.map(({ name, definition }) => [name, definition]);
-  const sources = new Map([...Object.entries(implicit), ...references, [ROOT_FILE, schema.definition]]);
+  const sources = new Map([...references, [ROOT_FILE, schema.definition]]);
   const registry = createFileRegistry(describeFiles(sources));
   const emptyLength = ({ fields = [] }) => fields.reduce((sum, field) => sum + field.name.length + 8, 2);
   const expansion = [...registry].reduce((widest, type) => Math.max(widest, emptyLength(type)), 0) / 2;

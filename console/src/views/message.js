@@ -36,14 +36,14 @@ export const describeError = ({ partition, error }) => `Partition ${partition}: 
 export const keyOf = (message) => message.message_key ?? message.message_key_base64;
 
 /** The result of `decodeField`, or null until it is known. */
-function useDecoded(topic, text, base64) {
+function useDecoded(topic, text, base64, isKey) {
   const [state, setState] = useState(null);
   useEffect(() => {
     if (!topic || !isFramed({ text, base64 })) return;
     let isCurrent = true;
-    decodeField(topic, { text, base64 }).then((decoded) => isCurrent && setState({ text, base64, decoded }));
+    decodeField(topic, { text, base64, isKey }).then((decoded) => isCurrent && setState({ text, base64, decoded }));
     return () => (isCurrent = false);
-  }, [topic, text, base64]);
+  }, [topic, text, base64, isKey]);
   return state && state.text === text && state.base64 === base64 ? state.decoded : null;
 }
 
@@ -51,7 +51,7 @@ const DecodedValue = ({ decoded, length }) =>
   html`<${Badge} tone="accent">${decoded.format}<//> <${Value} text=${decoded.json} length=${length} />`;
 
 export function Key({ message, length = 48 }) {
-  const decoded = useDecoded(message.topic, message.message_key, message.message_key_base64);
+  const decoded = useDecoded(message.topic, message.message_key, message.message_key_base64, true);
   if (decoded?.json) return html`<${DecodedValue} decoded=${decoded} length=${length} />`;
   return html`<${Value} text=${message.message_key} base64=${message.message_key_base64} length=${length} />`;
 }

@@ -3,6 +3,22 @@
 use serde::{Deserialize, Serialize};
 
 use crate::open::Open;
+use crate::parameter::Query;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(deny_unknown_fields)]
+pub struct SchemaQuery {
+    /// Whether the id is that of a key. A registry with schema contexts finds the context by the subject `TOPIC-key` or `TOPIC-value`.
+    #[serde(default)]
+    pub key: bool,
+    /// Whether to prepare the schema for decoding. A Protobuf schema gets the files that are built into registries as references.
+    /// An Avro schema keeps only its structure, its field names and symbols, and its valid decimal and UUID types.
+    #[serde(default)]
+    pub simplified: bool,
+}
+
+impl Query for SchemaQuery {}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::ConsumeArguments;
 use crate::command::record_format::{DecodedFields, RecordFormat};
 use crate::output::Output;
-use crate::schemas::{Codec, Decoded, Frame, Loaded, SchemaCache};
+use crate::schemas::{Codec, Decoded, Frame, Loaded, MessagePart, SchemaAddress, SchemaCache};
 
 /// Longer than a broker waits for the registry, and shorter than a group's session.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(15);
@@ -39,13 +39,14 @@ impl<'a> RecordDecoder<'a> {
 
     pub async fn decode(&self, key: Option<&[u8]>, value: Option<&[u8]>) -> DecodedFields {
         let mut fields = DecodedFields::default();
+        let parse = |part, bytes| Frame::parse(self.arguments.topic(), part, bytes);
         if self.decodes_key
-            && let Some(frame) = key.and_then(Frame::parse)
+            && let Some(frame) = key.and_then(|key| parse(MessagePart::Key, key))
         {
             fields.key = self.decode_frame(frame).await;
         }
         if self.decodes_value
-            && let Some(frame) = value.and_then(Frame::parse)
+            && let Some(frame) = value.and_then(|value| parse(MessagePart::Value, value))
         {
             fields.value = self.decode_frame(frame).await;
         }
@@ -53,22 +54,21 @@ impl<'a> RecordDecoder<'a> {
     }
 
     async fn decode_frame(&self, frame: Frame<'_>) -> Option<Decoded> {
-        let id = frame.schema_id;
         let mut cache = self.cache.lock().await;
-        if cache.needs(id) {
+        if cache.needs(&frame.schema) {
             let started_at = Instant::now();
-            let loaded = timeout(LOAD_TIMEOUT, Box::pin(self.load(id))).await;
+            let loaded = timeout(LOAD_TIMEOUT, Box::pin(self.load(frame.schema.clone()))).await;
             let loaded = loaded.unwrap_or_else(|_| {
                 Err("no broker responded over HTTP; pass --http or --no-decode".into())
             });
-            cache.insert(id, loaded, started_at.elapsed());
+            cache.insert(frame.schema.clone(), loaded, started_at.elapsed());
         }
         let decoded = cache.decode(frame)?;
         cache.note_failure(&decoded, self.output);
         Some(decoded)
     }
 
-    async fn load(&self, id: u32) -> Loaded {
+    async fn load(&self, schema: SchemaAddress) -> Loaded {
         let discover = || self.arguments.connection.admin_client();
         let admin = self
             .admin
@@ -76,8 +76,7 @@ impl<'a> RecordDecoder<'a> {
             .await
             .map_err(|failure| failure.message)?
             .clone();
-        let topic = self.arguments.topic().to_owned();
-        spawn_blocking(move || Codec::load(&admin, &topic, id))
+        spawn_blocking(move || Codec::load(&admin, &schema))
             .await
             .map_err(|error| error.to_string())?
     }

@@ -45,7 +45,7 @@ fn lookups_reach_only_the_registry_of_the_tenant() {
         let schema = secured.get(tenant, "/v1/topics/t/schemas/1");
         let head = schema["definition"].as_str().unwrap();
         assert!(
-            head.starts_with(&format!("GET /{tenant}/schemas/ids/1 ")),
+            head.starts_with(&format!("GET /{tenant}/schemas/ids/1?subject=t-value ")),
             "{head}"
         );
         assert!(

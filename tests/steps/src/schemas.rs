@@ -5,6 +5,20 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::thread;
 
+use serde_json::Value;
+
+/// Joins the parts of a text in `hostile_frames.json`. A part is a string, or a count and the parts to repeat.
+pub fn expand(parts: &Value) -> String {
+    fn join(parts: &[Value]) -> String {
+        let expand_part = |part: &Value| match part.as_array() {
+            Some(repeated) => join(&repeated[1..]).repeat(repeated[0].as_u64().unwrap() as usize),
+            None => part.as_str().unwrap().to_owned(),
+        };
+        parts.iter().map(expand_part).collect()
+    }
+    join(parts.as_array().unwrap())
+}
+
 /// Serves until the process exits, and returns the URL. `respond` maps the path and the lines of the request head to
 /// the status and the body. Every response has a `Location` header that names schema 1.
 pub fn serve_registry(

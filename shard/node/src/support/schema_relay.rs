@@ -4,7 +4,8 @@
 //! lets them change without a restart.
 //!
 //! Invariants:
-//! 1. Requests go only to the configured URL. They follow no redirect and carry nothing from the client but a number.
+//! 1. Requests go only to the configured URL. They follow no redirect and carry nothing from the client but a number and
+//!    the name of an existing topic.
 //! 2. A tenant has at most [`TENANT_LOOKUPS_MAX`] lookups and uses at most [`TENANT_THREADS`] threads, so its slow
 //!    registry leaves room for the other tenants.
 
@@ -85,7 +86,7 @@ fn run(settings: &Settings, lookup: &Lookup) -> Result<RegisteredSchema, SchemaE
         .transpose();
     let credentials = credentials
         .map_err(|error| unreachable(&format!("schema_registry_credentials_file: {error}")))?;
-    look_up(lookup.id, |path, bytes_max| {
+    look_up(&lookup.request, |path, bytes_max| {
         if lookup.reply.is_closed() {
             return Err(timed_out());
         }

@@ -3,6 +3,7 @@
 use corelog_net::http::limits::ENTRY_BYTES;
 use corelog_net::http::schemas::schema_problem;
 use corelog_net::http::{HttpResponse, Problem};
+use corelog_net::operations::schemas::SchemaQuery;
 
 use crate::http::context::{RequestContext, offload_if_large};
 
@@ -11,8 +12,9 @@ pub(crate) async fn get_schema(
     context: &RequestContext,
     topic: &str,
     &id: &u32,
+    &query: &SchemaQuery,
 ) -> Result<HttpResponse, Problem> {
-    let schema = context.service.topics().schema(topic, id).await;
+    let schema = context.service.topics().schema(topic, id, query).await;
     let schema = schema.map_err(|error| schema_problem(id, error))?;
     let references = schema.references.iter();
     let reference_bytes: usize = references
