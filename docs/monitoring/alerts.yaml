@@ -329,12 +329,9 @@ groups:
           runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#coreloguploadlag
 
       - alert: CorelogObjectLost
-        # The series for payloads starts above zero, which increase() alone would miss.
         expr: >
           sum by (instance) (increase(corelog_remote_read_failures_total{reason="lost"}[10m])) > 0
           or sum by (instance) (increase(corelog_payload_transfers_total{outcome="object_lost"}[10m])) > 0
-          or sum by (instance) (corelog_payload_transfers_total{outcome="object_lost"}
-          unless corelog_payload_transfers_total offset 10m) > 0
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }}: an object in the store is missing, truncated or corrupt"

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use corelog_control::transport::Outcome;
 use corelog_engine::disk::DiskRequest;
+use corelog_engine::rejection::Rejection;
 use corelog_net::operations::payloads::Direction;
 
 /// A counter and its labels.
@@ -77,6 +78,39 @@ pub enum Counter {
     TraceState(&'static str),
 }
 
+impl Counter {
+    /// The counters that are exported before their first event. The others have labels with too many combinations.
+    pub fn from_zero() -> impl Iterator<Item = Self> {
+        let single = [
+            Self::ForwardingConnection,
+            Self::AnonymousRequest,
+            Self::CredentialVerification,
+            Self::Reauthentication,
+            Self::KeySetLoadFailure,
+            Self::BudgetWait,
+            Self::InboxWait,
+            Self::CommitWindow,
+            Self::FailoverWait,
+            Self::LeaseReturned,
+            Self::ShareCoreRequest,
+            Self::SearchedBytes,
+            Self::SearchSkip,
+            Self::CommitPastEnd(PastEndOutcome::Stored),
+            Self::CommitPastEnd(PastEndOutcome::Rejected),
+            Self::TraceState("known"),
+            Self::TraceState("unknown"),
+            Self::PayloadTransfer(Direction::Upload, "success"),
+            Self::PayloadTransfer(Direction::Download, "success"),
+            Self::PayloadTransfer(Direction::Download, Rejection::ObjectLost.label()),
+        ];
+        single
+            .into_iter()
+            .chain(CloseReason::ALL.map(Self::KafkaConnectionError))
+            .chain(CloseReason::ALL.map(Self::HttpConnectionError))
+            .chain(AdmissionRejection::FIXED.map(Self::Rejected))
+    }
+}
+
 /// What a core has asked of its disk and its links. The cost benchmark counts the same.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct IoTotals {
@@ -117,6 +151,16 @@ pub enum CloseReason {
 }
 
 impl CloseReason {
+    const ALL: [Self; 7] = [
+        Self::TooLarge,
+        Self::Header,
+        Self::Body,
+        Self::Unsupported,
+        Self::SlowSender,
+        Self::SlowReader,
+        Self::Acks0Rejected,
+    ];
+
     /// The metric label.
     pub const fn label(self) -> &'static str {
         match self {
@@ -170,6 +214,25 @@ pub enum AdmissionRejection {
 }
 
 impl AdmissionRejection {
+    /// All but [`Self::RequestLimit`].
+    const FIXED: [Self; 15] = [
+        Self::Unauthorized,
+        Self::StaleCredentials,
+        Self::CoreQueueFull,
+        Self::MetadataQueueFull,
+        Self::RegistryLimit,
+        Self::ExceedsBudget,
+        Self::Connection,
+        Self::CrossOrigin,
+        Self::ShareSession,
+        Self::ShareAcknowledgment,
+        Self::LinkFull,
+        Self::LinkDown,
+        Self::DiskLevel,
+        Self::BatchValidation,
+        Self::InvalidReceipt,
+    ];
+
     /// The metric label.
     pub const fn label(self) -> &'static str {
         match self {

@@ -206,7 +206,7 @@ fn malformed_oversized_produce_is_counted_as_malformed() {
     assert_eq!(stream.read(&mut [0]).unwrap_or(0), 0);
     wait::until("the malformed_body counter", || {
         let metrics = fixture.http.request("GET", "/metrics", b"").unwrap();
-        String::from_utf8_lossy(&metrics.body).contains("reason=\"malformed_body\"")
+        String::from_utf8_lossy(&metrics.body).contains("reason=\"malformed_body\"} 1\n")
     });
 }
 

@@ -163,7 +163,8 @@ fn control_lease_ends_sessions() {
         );
         health.json().unwrap()["status"] == "unavailable"
     });
-    assert!(secured.metrics(0).contains("credentials_stale"));
+    let is_counted = |line: &str| line.contains("credentials_stale") && !line.ends_with(" 0");
+    assert!(secured.metrics(0).lines().any(is_counted));
     let report = secured.cli(OPERATOR, "cluster health").output().unwrap();
     assert!(report.stdout.starts_with(b"unavailable"), "{report:?}");
     let findings = secured.cli(OPERATOR, "attention").output().unwrap();

@@ -121,6 +121,15 @@ impl Metrics {
         registry
     }
 
+    fn counters(&self) -> [&Family<Labels, Counter>; 4] {
+        [
+            &self.records,
+            &self.bytes,
+            &self.payload_bytes,
+            &self.skipped,
+        ]
+    }
+
     fn labels(&self, topic: &str) -> Labels {
         let observations = self.observations.borrow();
         let is_labeled = observations
@@ -206,12 +215,7 @@ impl Metrics {
         }
         for name in earlier.into_keys() {
             let labels = [("topic", name)];
-            for counter in [
-                &self.records,
-                &self.bytes,
-                &self.payload_bytes,
-                &self.skipped,
-            ] {
+            for counter in self.counters() {
                 counter.remove(&labels);
             }
             for gauge in [&self.lag_records, &self.lag_bytes, &self.lag_seconds] {
@@ -236,8 +240,10 @@ impl Metrics {
                     gauge.remove(&labels);
                 }
             }
-            // An alert on an increase needs the initial zero.
-            self.skipped.get_or_create(&labels).inc_by(0);
+            // Prometheus sees no increase in the first sample of a series.
+            for counter in self.counters() {
+                counter.get_or_create(&labels).inc_by(0);
+            }
         }
         self.compared_at.set(wall_ms() / 1_000);
     }

@@ -28,7 +28,7 @@ use corelog_runtime::tenants::{collect_yielding, consume_budget, retain_yielding
 use corelog_runtime::{sleep, spawn_local};
 
 use crate::service::routing::{IN_FLIGHT_REQUESTS_MAX, RETRY_DELAY, RETRY_TIMEOUT_MS, fan_out};
-use crate::service::{Routing, Service};
+use crate::service::Service;
 use crate::share::service::subscriptions::Subscribed;
 
 /// Maximum concurrent group deletions of one request.
@@ -319,13 +319,6 @@ impl Groups<'_> {
             }
         });
         groups
-    }
-
-    /// The groups of all tenants that this broker coordinates. Empty unless the principal is an operator.
-    pub async fn coordinated(self) -> Vec<(TenantId, String)> {
-        let local = self.service.with_routing(Routing::Broker);
-        let responses = local.groups().of_all_tenants().await;
-        responses.into_iter().flatten().flatten().collect()
     }
 
     /// The groups of each coordinator that the routing policy reaches. Only operators and monitors get them.

@@ -2,19 +2,16 @@
 //!
 //! Invariant: a caller learns only of the groups, topics and tenants that it may describe.
 
-use std::ops::ControlFlow;
 use std::time::Duration;
 
-use corelog_engine::ids::TenantId;
-use corelog_engine::request::GroupListing;
-use corelog_engine::tenant::{Action, GroupAccess, Tenant, TenantAccess};
+use corelog_engine::tenant::{Action, Tenant, TenantAccess};
 use corelog_net::http::attention::{Findings, GroupFigures};
 use corelog_net::http::cluster_health::ClusterHealth;
 use corelog_net::http::{HttpResponse, Problem};
 use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::{clock, timeout};
 
-use super::group_lags::{GROUPS_MAX, GroupMetrics, Logs, lags_of};
+use super::group_lags::{GroupMetrics, Logs, lags_of, visible_groups};
 use crate::http::context::{RequestContext, entry_work, offload_if_large};
 use crate::service::{Routing, Service};
 
@@ -114,31 +111,6 @@ async fn check_groups(service: &Service, findings: &mut Findings) {
     if groups.has_excess {
         findings.note_excess_groups();
     }
-}
-
-/// The groups that the principal may describe, and whether those are all.
-async fn visible_groups(service: &Service) -> (Vec<(TenantId, String)>, bool) {
-    if service.sees_all_tenants() {
-        let responses = service.groups().of_all_tenants().await;
-        let is_complete = responses.iter().all(Result::is_ok);
-        return (
-            responses.into_iter().flatten().flatten().collect(),
-            is_complete,
-        );
-    }
-    let mut groups = Vec::new();
-    let visit = async |listing: GroupListing| {
-        // One more than are examined shows that some were omitted.
-        if groups.len() > GROUPS_MAX {
-            return ControlFlow::Break(());
-        }
-        if service.permits(Action::Group(GroupAccess::Describe, &listing.group)) {
-            groups.push((service.principal().tenant_id, listing.group));
-        }
-        ControlFlow::Continue(())
-    };
-    let is_complete = service.groups().list("", visit).await.is_ok();
-    (groups, is_complete)
 }
 
 fn figures_of<'a>(service: &Service, series: &'a GroupMetrics) -> GroupFigures<'a> {

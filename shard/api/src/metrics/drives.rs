@@ -102,8 +102,7 @@ impl Snapshot {
             "Replicas that moved to another drive of this broker",
             self.by_core(|core| core.counters.drive_moves),
         )?;
-        // A sum without one of the cores would look like the reset of a counter.
-        if self.cores.len() < usize::from(self.cores_expected) {
+        if !self.has_all_cores() {
             return Ok(());
         }
         // Another drive may be mounted at the last path of a failed one.

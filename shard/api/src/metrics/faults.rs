@@ -55,8 +55,7 @@ impl Snapshot {
     pub(super) fn faults(&self, out: &mut Exposition<'_>) -> fmt::Result {
         let rejections = self.cores.iter().flat_map(|(index, core)| {
             let counters = Rejection::ALL.iter().zip(core.counters.rejections);
-            let nonzero = counters.filter(|(_, count)| *count > 0);
-            nonzero.map(move |(rejection, count)| {
+            counters.map(move |(rejection, count)| {
                 let labels = vec![
                     ("core", index.to_string()),
                     ("reason", String::from(rejection.label())),
@@ -75,6 +74,7 @@ impl Snapshot {
             summed,
         )?;
         let suspects = PartitionerConflict::SUSPECTS.iter().enumerate();
+        let suspects = suspects.filter(|_| self.has_all_cores());
         out.counters(
             "corelog_partitioner_conflicts",
             "Publishes rejected for their partitioner, by the one that the producer seems to use",

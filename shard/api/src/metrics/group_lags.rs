@@ -9,13 +9,14 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::time::Duration;
 
 use corelog_engine::fairness::SharedLimit;
 use corelog_engine::ids::{CoreIndex, Offset, PartitionId, TenantId, TopicId};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{HeldData, PartitionDescription};
+use corelog_engine::request::{GroupListing, HeldData, PartitionDescription};
+use corelog_engine::tenant::{Action, GroupAccess};
 use corelog_net::http::backlog::Backlog;
 use corelog_runtime::{clock, timeout};
 
@@ -30,7 +31,7 @@ use crate::mesh::CoreReport;
 use crate::service::{Routing, Service};
 
 /// Maximum number of groups queried.
-pub(super) const GROUPS_MAX: usize = 1_000;
+const GROUPS_MAX: usize = 1_000;
 
 /// The [`SharedLimit`] on (group, topic) series.
 const LAGS_MAX: usize = 1_000;
@@ -225,13 +226,40 @@ fn percent(used: u64, limit: Option<u64>) -> u64 {
     limit.map_or(0, |limit| used.saturating_mul(100) / limit.max(1))
 }
 
-/// Returns the metrics of the groups that this broker coordinates.
+/// Returns the metrics of the groups that this broker coordinates and that the principal may describe.
 pub(super) async fn group_lags(service: &Service, cores: &[(CoreIndex, CoreReport)]) -> GroupLags {
     let local = cores.iter().flat_map(|(_, core)| &core.partitions);
     let mut logs: Logs = local.map(|(id, log)| (*id, Ok(*log))).collect();
     service.lag().retain_current(&mut logs);
-    let groups = timeout(COLLECT_TIMEOUT, service.groups().coordinated()).await;
-    lags_of(service, groups.unwrap_or_default(), logs, COLLECT_TIMEOUT).await
+    let on_broker = service.with_routing(Routing::Broker);
+    let listed = timeout(COLLECT_TIMEOUT, visible_groups(&on_broker)).await;
+    let (groups, _) = listed.unwrap_or_default();
+    lags_of(service, groups, logs, COLLECT_TIMEOUT).await
+}
+
+/// The groups that the principal may describe, and whether those are all.
+pub(super) async fn visible_groups(service: &Service) -> (Vec<(TenantId, String)>, bool) {
+    if service.sees_all_tenants() {
+        let responses = service.groups().of_all_tenants().await;
+        let is_complete = responses.iter().all(Result::is_ok);
+        return (
+            responses.into_iter().flatten().flatten().collect(),
+            is_complete,
+        );
+    }
+    let mut groups = Vec::new();
+    let visit = async |listing: GroupListing| {
+        // One more than are examined shows that some were omitted.
+        if groups.len() > GROUPS_MAX {
+            return ControlFlow::Break(());
+        }
+        if service.permits(Action::Group(GroupAccess::Describe, &listing.group)) {
+            groups.push((service.principal().tenant_id, listing.group));
+        }
+        ControlFlow::Continue(())
+    };
+    let is_complete = service.groups().list("", visit).await.is_ok();
+    (groups, is_complete)
 }
 
 /// Returns the metrics of each of `groups` on each of its topics. `logs` are those that need not be queried. The lags and
@@ -268,7 +296,7 @@ pub(super) async fn lags_of(
             }
             describe_remote_logs(service, &positions, &mut logs).await;
             let mut missing = BTreeSet::from_iter(positions.keys().map(|id| id.topic));
-            missing.retain(|id| service.catalog(|catalog| catalog.topic(*id).is_ok()));
+            missing.retain(|id| service.catalog(|catalog| catalog.unaudited().topic(*id).is_ok()));
             let mut lags = combine(&positions, &shares, positions.keys().map(|id| logs[id]));
             exclude_deleted_voids(service, &mut lags).await;
             for (id, mut series) in topic_series(lags, &shares, &logs) {
@@ -276,7 +304,7 @@ pub(super) async fn lags_of(
                     if !limit.fits(tenant, 1) {
                         return;
                     }
-                    let Some(topic) = catalog.topic(id).ok() else {
+                    let Some(topic) = catalog.unaudited().topic(id).ok() else {
                         return;
                     };
                     limit.add(tenant, 1);

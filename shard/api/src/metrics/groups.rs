@@ -9,6 +9,7 @@ use corelog_engine::trace::Wait;
 use super::Snapshot;
 use super::exposition::{Exposition, Labels};
 use super::group_lags::GroupMetrics;
+use super::tenant_series::TenantSeries;
 use crate::counters::Counter;
 
 /// A metric or label name, and its value in one partition.
@@ -84,7 +85,7 @@ impl ShareMetrics {
     }
 }
 
-impl Snapshot {
+impl TenantSeries {
     pub(super) fn groups(&self, out: &mut Exposition<'_>) -> fmt::Result {
         let mut gauge = |name, help, value: fn(&GroupMetrics) -> Option<u64>| {
             out.gauges(
@@ -173,7 +174,32 @@ impl Snapshot {
             "corelog_share_events",
             "Deliveries and their outcomes, such as `acked`, `dead_lettered` or `expired` (removed before they were finished); survives restarts",
             self.share_samples("event", &EVENTS, |share| &share.events),
-        )?;
+        )
+    }
+
+    fn share_samples(
+        &self,
+        label: &'static str,
+        fields: &'static [Field],
+        values: fn(&ShareMetrics) -> &[u64],
+    ) -> impl Iterator<Item = (Labels, u64)> {
+        self.group_lags.series.iter().flat_map(move |group| {
+            group
+                .share
+                .iter()
+                .flat_map(values)
+                .zip(fields)
+                .map(move |(value, (name, _))| {
+                    let mut labels = group.labels();
+                    labels.push((label, String::from(*name)));
+                    (labels, *value)
+                })
+        })
+    }
+}
+
+impl Snapshot {
+    pub(super) fn deliveries(&self, out: &mut Exposition<'_>) -> fmt::Result {
         out.gauges(
             "corelog_share_stalled_partitions",
             "Partitions of share groups on this broker that deliver no new messages",
@@ -210,25 +236,5 @@ impl Snapshot {
             "Leases with messages that could not be sent to the worker",
             self.counter_samples(|counter| (counter == Counter::LeaseReturned).then(Vec::new)),
         )
-    }
-
-    fn share_samples(
-        &self,
-        label: &'static str,
-        fields: &'static [Field],
-        values: fn(&ShareMetrics) -> &[u64],
-    ) -> impl Iterator<Item = (Labels, u64)> {
-        self.group_lags.series.iter().flat_map(move |group| {
-            group
-                .share
-                .iter()
-                .flat_map(values)
-                .zip(fields)
-                .map(move |(value, (name, _))| {
-                    let mut labels = group.labels();
-                    labels.push((label, String::from(*name)));
-                    (labels, *value)
-                })
-        })
     }
 }

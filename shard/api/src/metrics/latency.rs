@@ -3,9 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::mem::take;
 
 use corelog_engine::ids::{CoreIndex, TenantId};
 use corelog_engine::rejection::Rejection;
+use corelog_net::operations::performance::PublishLatency;
 
 use super::exposition::Exposition;
 use crate::latency::LatencyReport;
@@ -18,7 +20,14 @@ const TENANTS_MAX: usize = 100;
 #[derive(Debug)]
 pub(super) struct LatencyMetrics {
     pub cores: Vec<(CoreIndex, LatencyReport)>,
-    pub tenant_names: BTreeMap<TenantId, String>,
+}
+
+/// The latencies of some tenants.
+#[derive(Debug, Default)]
+pub(super) struct TenantLatencies {
+    pub names: BTreeMap<TenantId, String>,
+    /// The parts to add up. A tenant without samples has none.
+    pub parts: Vec<(TenantId, PublishLatency)>,
 }
 
 impl LatencyMetrics {
@@ -26,7 +35,8 @@ impl LatencyMetrics {
     pub async fn collect(
         service: &Service,
         cores: &[(CoreIndex, CoreReport)],
-    ) -> Result<Self, Rejection> {
+        cores_expected: u16,
+    ) -> Result<(Self, TenantLatencies), Rejection> {
         let mut cpu_us = BTreeMap::<TenantId, u64>::new();
         for usage in cores.iter().flat_map(|(_, core)| &core.tenant_cpu) {
             *cpu_us.entry(usage.tenant).or_default() += usage.total_cost / 1_000;
@@ -41,18 +51,24 @@ impl LatencyMetrics {
         })?;
         let cores = cores.iter().map(|(index, _)| *index).collect();
         let tenants = tenant_names.keys().copied().collect();
-        Ok(Self {
-            cores: service.performance().core_latencies(cores, tenants).await?,
-            tenant_names,
-        })
+        let mut cores = service.performance().core_latencies(cores, tenants).await?;
+        let of_tenants = if cores.len() == usize::from(cores_expected) {
+            let parts = cores
+                .iter_mut()
+                .flat_map(|(_, report)| take(&mut report.tenants));
+            TenantLatencies {
+                names: tenant_names,
+                parts: parts.collect(),
+            }
+        } else {
+            TenantLatencies::default()
+        };
+        Ok((Self { cores }, of_tenants))
     }
 
     /// The work of [`Self::encode`], in entries of a few hundred bytes.
     pub fn entries(&self) -> usize {
-        let reports = self.cores.iter();
-        reports
-            .map(|(_, report)| 100 + 10 * report.tenants.len())
-            .sum()
+        100 * self.cores.len()
     }
 
     pub fn encode(&self, cores_expected: u16, out: &mut Exposition<'_>) -> fmt::Result {
@@ -70,7 +86,6 @@ impl LatencyMetrics {
             "Time from the start of a fetch, or its wake-up by new records, to its response",
             by_core().map(|(labels, report)| (labels, &report.fetch)),
         )?;
-        // Prometheus would take a sum without some cores for a reset of the counters.
         if self.cores.len() < usize::from(cores_expected) {
             return Ok(());
         }
@@ -83,10 +98,40 @@ impl LatencyMetrics {
             "corelog_publish_stage_duration_seconds",
             "Time that publish requests spent in the stage: `queue`, `collection`, `disk` or `replication`",
             stages.map(|(stage, times)| (vec![("stage", stage.to_owned())], times)),
-        )?;
+        )
+    }
+}
+
+impl TenantLatencies {
+    /// Those of the principal's tenant, which has the id `tenant`. They are empty if a core does not respond.
+    pub async fn of_own(service: &Service, tenant: TenantId) -> Self {
+        let Ok(latency) = service.performance().latency(None).await else {
+            return Self::default();
+        };
+        Self {
+            names: latency
+                .tenant
+                .map(|name| (tenant, name))
+                .into_iter()
+                .collect(),
+            parts: vec![(tenant, latency.publish)],
+        }
+    }
+
+    /// The work of [`Self::encode`], in entries of a few hundred bytes.
+    pub fn entries(&self) -> usize {
+        10 * (self.names.len() + self.parts.len())
+    }
+
+    pub fn encode(&self, out: &mut Exposition<'_>) -> fmt::Result {
+        let mut sums = BTreeMap::<TenantId, PublishLatency>::new();
+        for (tenant, part) in &self.parts {
+            sums.entry(*tenant).or_default().merge(part);
+        }
+        let zero = PublishLatency::default();
         let by_tenant = || {
-            let names = self.tenant_names.iter();
-            names.filter_map(|(id, name)| Some((("tenant", name.clone()), sum.tenants.get(id)?)))
+            let names = self.names.iter();
+            names.map(|(id, name)| (("tenant", name.clone()), sums.get(id).unwrap_or(&zero)))
         };
         out.latencies(
             "corelog_tenant_publish_duration_seconds",

@@ -4,14 +4,15 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 
-use corelog_engine::ids::{CoreIndex, PartitionId};
+use corelog_engine::ids::{CoreIndex, PartitionId, TopicId};
 use corelog_engine::load::Traffic;
-use corelog_engine::metadata::Image;
+use corelog_engine::metadata::Topic;
 use corelog_engine::request::PartitionDescription;
 
 use super::Snapshot;
 use super::exposition::{Exposition, Labels};
 use super::selection::{magnitude, select_fairly};
+use super::tenant_series::TenantSeries;
 use crate::mesh::{CoreReport, ReplicaActivity};
 
 /// Maximum number of partitions exported.
@@ -63,8 +64,12 @@ pub(super) struct TopicTotals {
     hot_key: Traffic,
 }
 
-/// Collects per-topic totals, and the values of at most [`PARTITIONS_MAX`] partitions.
-pub(super) fn collect_log_metrics(image: &Image, cores: &[(CoreIndex, CoreReport)]) -> LogMetrics {
+/// Collects per-topic totals, and the values of at most [`PARTITIONS_MAX`] partitions. It omits the topics
+/// that `find_topic` does not return.
+pub(super) fn collect_log_metrics<'t>(
+    cores: &[(CoreIndex, CoreReport)],
+    find_topic: impl Fn(TopicId) -> Option<&'t Topic>,
+) -> LogMetrics {
     let replicas: BTreeMap<PartitionId, PartitionMetrics> = cores
         .iter()
         .flat_map(|(_, core)| {
@@ -78,7 +83,7 @@ pub(super) fn collect_log_metrics(image: &Image, cores: &[(CoreIndex, CoreReport
     let mut topics: BTreeMap<(&str, &str), TopicTotals> = BTreeMap::new();
     for (id, replica) in &replicas {
         let log_state = &replica.log;
-        let Some(topic) = image.topic(id.topic) else {
+        let Some(topic) = find_topic(id.topic) else {
             continue;
         };
         let totals = topics.entry((&topic.tenant, &topic.name)).or_default();
@@ -118,7 +123,7 @@ pub(super) fn collect_log_metrics(image: &Image, cores: &[(CoreIndex, CoreReport
         (labels, *replica)
     });
     for (id, rate) in cores.iter().flat_map(|(_, core)| &core.hot_keys) {
-        if let Some(topic) = image.topic(*id) {
+        if let Some(topic) = find_topic(*id) {
             let totals = topics.entry((&topic.tenant, &topic.name)).or_default();
             totals.hot_key.records = totals.hot_key.records.max(rate.records);
             totals.hot_key.bytes = totals.hot_key.bytes.max(rate.bytes);
@@ -189,7 +194,9 @@ impl Snapshot {
             self.by_core(|core| core.leader_load),
         )
     }
+}
 
+impl TenantSeries {
     pub(super) fn logs(&self, out: &mut Exposition<'_>) -> fmt::Result {
         let topics = |value: fn(&TopicTotals) -> u64| {
             let topics = self.logs.topics.iter();

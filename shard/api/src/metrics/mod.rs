@@ -4,6 +4,9 @@
 //! 1. Names begin with `corelog_` and end with their unit; counters end with `_total`.
 //! 2. Cardinality is bounded. Partitions, topics and committed offsets are limited to 1,000 each, and
 //!    group lags to 1,250. `corelog_metrics_omitted` counts the rest.
+//! 3. A counter is exported from zero, because Prometheus sees no increase in the first sample of a series. The exception is
+//!    a label with an open set of values, such as an error code.
+//! 4. A sum over the cores is omitted unless all have responded. Prometheus would take a smaller sum for a reset.
 
 pub mod attention;
 mod authentication;
@@ -19,6 +22,7 @@ mod latency;
 mod logs;
 mod requests;
 mod store;
+mod tenant_series;
 mod tenants;
 mod scheduling;
 mod selection;
@@ -31,7 +35,7 @@ use std::fmt;
 use bytes::Bytes;
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::CoreIndex;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_net::http::cluster::{PartitionCounts, count_partitions};
 use corelog_net::http::{HttpResponse, Problem, metrics_response};
 use corelog_runtime::core::blocking;
@@ -40,28 +44,25 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::registry::Registry;
 
 use self::exposition::{Exposition, Labels};
-use self::group_lags::{GroupLags, group_lags};
 use self::health::HealthMetrics;
 use self::latency::LatencyMetrics;
-use self::logs::{LogMetrics, collect_log_metrics};
-use self::scheduling::SchedulingMetrics;
-use self::tenants::TenantMetrics;
-use crate::http::context::{RequestContext, offload_if_large};
+use self::tenant_series::TenantSeries;
+use crate::http::context::{RequestContext, UNPAGED_BYTES_MAX, offload_if_large};
 use crate::mesh::CoreReport;
 use crate::tls::files::FileStatus;
 
-/// The values of one scrape.
+/// The output of one entry, such as a partition.
+const ENTRY_OUTPUT_BYTES: usize = 500;
+
+/// The values of one scrape by an operator or a monitor.
 #[derive(Debug)]
 struct Snapshot {
     cores: Vec<(CoreIndex, CoreReport)>,
     cores_expected: u16,
-    scheduling: SchedulingMetrics,
     latency: LatencyMetrics,
-    logs: LogMetrics,
-    group_lags: GroupLags,
     partition_sums: PartitionCounts,
     health: HealthMetrics,
-    tenants: TenantMetrics,
+    tenants: TenantSeries,
     resident_bytes: Option<u64>,
     uptime_seconds: u64,
     /// By listener.
@@ -76,74 +77,73 @@ struct Snapshot {
     now_ms: u64,
 }
 
-/// Collects and encodes the metrics of all cores.
+/// Returns all metrics to an operator or a monitor, and those of its tenant to another principal.
 pub(crate) async fn metrics(context: &RequestContext) -> Result<HttpResponse, Problem> {
-    let shard = &context.shard;
     let service = &context.service;
-    // The first call rejects other principals than operators and monitors before the cores do any work.
-    let recoveries = service
-        .cluster()
-        .describe(|image| image.recoveries().len() as u64);
-    let recoveries = recoveries.map_err(|rejection| match rejection {
-        Rejection::ClusterAuthorizationFailed(_) => Problem::rejected(rejection)
-            .with_detail("reading the metrics requires the role monitor or operator"),
-        _ => Problem::rejected(rejection),
-    })?;
-    let cores = service.cluster().core_reports().await;
-    let health = HealthMetrics::collect(shard, service).await?;
-    let (logs, partition_sums) = service.cluster().describe(|image| {
-        (
-            collect_log_metrics(image, &cores),
-            count_partitions(image, &health.view),
-        )
-    })?;
-    let scheduling = service
-        .cluster()
-        .describe(|image| SchedulingMetrics::collect(image.registry(), &cores))?;
-    let group_lags = group_lags(service, &cores).await;
-    let settings = shard.settings();
-    let tls = shard.tls().state();
-    let snapshot = Snapshot {
-        cores_expected: settings.cores,
-        scheduling,
-        latency: LatencyMetrics::collect(service, &cores).await?,
-        logs,
-        group_lags,
-        partition_sums,
-        health,
-        tenants: service
-            .cluster()
-            .describe(|image| TenantMetrics::new(shard.quotas.view(), image.registry()))?,
-        resident_bytes: blocking(resident_bytes).await,
-        // The monotonic clock starts with the process.
-        uptime_seconds: shard.now().monotonic.0 / 1_000_000,
-        tls_files: [
-            ("client", tls.client.status.clone()),
-            ("peer", tls.peer.status.clone()),
-        ],
-        control_faults: settings.control_faults.clone(),
-        broker: settings.broker.to_string(),
-        zone: settings.startup.zone.clone(),
-        cluster: settings.cluster.clone(),
-        recoveries,
-        store: settings.store.clone(),
-        now_ms: shard.now().wall.0,
-        cores,
+    let text = if service.sees_all_tenants() {
+        let snapshot = Snapshot::collect(context).await?;
+        let bytes = (snapshot.latency.entries() + snapshot.tenants.entries()) * ENTRY_OUTPUT_BYTES;
+        offload_if_large(service, bytes, move || encode_snapshot(snapshot)).await
+    } else {
+        // Only these scrapes wait for memory, because an operator needs the metrics most when none is left.
+        context.reserve_listing(UNPAGED_BYTES_MAX).await?;
+        let series = TenantSeries::of_own(service)
+            .await
+            .map_err(explain_denial)?;
+        let bytes = series.entries() * ENTRY_OUTPUT_BYTES;
+        offload_if_large(service, bytes, move || encode_snapshot(series)).await
     };
-    // Each entry produces a few hundred bytes of output.
-    let Snapshot {
-        logs, group_lags, ..
-    } = &snapshot;
-    let bytes = (logs.partitions.len()
-        + logs.topics.len()
-        + snapshot.latency.entries()
-        + group_lags.offsets.len()
-        + 4 * group_lags.series.len()
-        + 4 * snapshot.tenants.tenants.len())
-        * 500;
-    let text = offload_if_large(service, bytes, move || encode_snapshot(snapshot)).await;
     let text = text.map_err(|_| Rejection::Overloaded)?;
     Ok(metrics_response(Bytes::from(text)))
+}
+
+fn explain_denial(error: DetailedRejection) -> Problem {
+    match error.rejection {
+        Rejection::ClusterAuthorizationFailed(_) => Problem::rejected(error.rejection).with_detail(
+            "reading the metrics requires the role admin, monitor or operator, or an ACL that allows \
+             describe_configs on the cluster",
+        ),
+        _ => error.into(),
+    }
+}
+
+impl Snapshot {
+    async fn collect(context: &RequestContext) -> Result<Self, Problem> {
+        let shard = &context.shard;
+        let service = &context.service;
+        let cores = service.cluster().core_reports().await;
+        let health = HealthMetrics::collect(shard, service).await?;
+        let (recoveries, partition_sums) = service.cluster().describe(|image| {
+            let recoveries = image.recoveries().len() as u64;
+            (recoveries, count_partitions(image, &health.view))
+        })?;
+        let settings = shard.settings();
+        let (latency, of_tenants) =
+            LatencyMetrics::collect(service, &cores, settings.cores).await?;
+        let tls = shard.tls().state();
+        Ok(Self {
+            cores_expected: settings.cores,
+            latency,
+            partition_sums,
+            health,
+            tenants: TenantSeries::of_all(service, &cores, of_tenants).await?,
+            resident_bytes: blocking(resident_bytes).await,
+            // The monotonic clock starts with the process.
+            uptime_seconds: shard.now().monotonic.0 / 1_000_000,
+            tls_files: [
+                ("client", tls.client.status.clone()),
+                ("peer", tls.peer.status.clone()),
+            ],
+            control_faults: settings.control_faults.clone(),
+            broker: settings.broker.to_string(),
+            zone: settings.startup.zone.clone(),
+            cluster: settings.cluster.clone(),
+            recoveries,
+            store: settings.store.clone(),
+            now_ms: shard.now().wall.0,
+            cores,
+        })
+    }
 }
 
 fn encode_snapshot(snapshot: impl Collector) -> Result<String, fmt::Error> {
@@ -164,69 +164,119 @@ fn resident_bytes() -> Option<u64> {
     Some(kib * 1_024)
 }
 
-/// Writes some metrics of a snapshot.
-type Encode = fn(&Snapshot, &mut Exposition<'_>) -> fmt::Result;
+/// Writes some metrics.
+#[derive(Debug)]
+enum Part {
+    /// Those of the broker and the cluster.
+    Broker(fn(&Snapshot, &mut Exposition<'_>) -> fmt::Result),
+    /// Those that a tenant also gets.
+    Tenant(fn(&TenantSeries, &mut Exposition<'_>) -> fmt::Result),
+}
+
+impl Part {
+    fn encode(&self, snapshot: &Snapshot, out: &mut Exposition<'_>) -> fmt::Result {
+        match self {
+            Self::Broker(encode) => encode(snapshot, out),
+            Self::Tenant(encode) => encode(&snapshot.tenants, out),
+        }
+    }
+}
 
 /// All metrics, under their headings in `docs/metrics.md`.
-const SECTIONS: &[(&str, &[Encode])] = &[
-    ("Broker", &[Snapshot::process]),
-    (
-        "Cluster",
-        &[Snapshot::cluster, |snapshot, out| {
-            snapshot.health.encode(out)
-        }],
-    ),
-    (
-        "Publishing and fetching",
-        &[Snapshot::publishes, Snapshot::reads, |snapshot, out| {
-            snapshot.latency.encode(snapshot.cores_expected, out)
-        }],
-    ),
-    ("Groups", &[Snapshot::groups]),
-    ("Transactions", &[Snapshot::transactions]),
-    (
-        "Requests and errors",
-        &[
-            Snapshot::protocols,
-            Snapshot::faults,
-            Snapshot::control_faults,
-        ],
-    ),
-    ("Authentication", &[Snapshot::authentication]),
-    (
-        "Handshakes and certificates",
-        &[Snapshot::handshakes, Snapshot::certificates],
-    ),
-    ("Memory and disk", &[Snapshot::resources]),
-    ("Drives", &[Snapshot::drive_space, Snapshot::drive_activity]),
-    ("Journal", &[Snapshot::journal]),
-    ("Compaction", &[Snapshot::compaction]),
-    (
-        "Object store",
-        &[Snapshot::store_requests, Snapshot::tiering],
-    ),
-    (
-        "Tenants",
-        &[
-            |snapshot, out| snapshot.tenants.encode(out),
-            |snapshot, out| snapshot.scheduling.encode(out),
-        ],
-    ),
-    (
-        "Topics and partitions",
-        &[Snapshot::omissions, Snapshot::logs],
-    ),
-];
+const SECTIONS: &[(&str, &[Part])] = {
+    use Part::{Broker, Tenant};
+    &[
+        ("Broker", &[Broker(Snapshot::process)]),
+        (
+            "Cluster",
+            &[
+                Broker(Snapshot::cluster),
+                Broker(|snapshot, out| snapshot.health.encode(out)),
+            ],
+        ),
+        (
+            "Publishing and fetching",
+            &[
+                Broker(Snapshot::publishes),
+                Broker(Snapshot::reads),
+                Broker(|snapshot, out| snapshot.latency.encode(snapshot.cores_expected, out)),
+                Tenant(|series, out| series.latencies.encode(out)),
+            ],
+        ),
+        (
+            "Groups",
+            &[Tenant(TenantSeries::groups), Broker(Snapshot::deliveries)],
+        ),
+        ("Transactions", &[Broker(Snapshot::transactions)]),
+        (
+            "Requests and errors",
+            &[
+                Broker(Snapshot::protocols),
+                Broker(Snapshot::faults),
+                Broker(Snapshot::control_faults),
+            ],
+        ),
+        ("Authentication", &[Broker(Snapshot::authentication)]),
+        (
+            "Handshakes and certificates",
+            &[Broker(Snapshot::handshakes), Broker(Snapshot::certificates)],
+        ),
+        ("Memory and disk", &[Broker(Snapshot::resources)]),
+        (
+            "Drives",
+            &[
+                Broker(Snapshot::drive_space),
+                Broker(Snapshot::drive_activity),
+            ],
+        ),
+        ("Journal", &[Broker(Snapshot::journal)]),
+        ("Compaction", &[Broker(Snapshot::compaction)]),
+        (
+            "Object store",
+            &[Broker(Snapshot::store_requests), Broker(Snapshot::tiering)],
+        ),
+        (
+            "Tenants",
+            &[
+                Tenant(|series, out| series.usage.encode(out)),
+                Broker(|snapshot, out| snapshot.tenants.usage.encode_disk_pressure(out)),
+                Tenant(|series, out| series.scheduling.encode(out)),
+            ],
+        ),
+        (
+            "Topics and partitions",
+            &[Tenant(TenantSeries::omissions), Tenant(TenantSeries::logs)],
+        ),
+    ]
+};
+
+fn parts() -> impl Iterator<Item = &'static Part> {
+    SECTIONS.iter().flat_map(|(_, parts)| *parts)
+}
 
 impl Collector for Snapshot {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let mut out = Exposition { encoder };
-        let mut parts = SECTIONS.iter().flat_map(|(_, parts)| *parts);
-        parts.try_for_each(|encode| encode(self, &mut out))
+        parts().try_for_each(|part| part.encode(self, &mut out))
+    }
+}
+
+impl Collector for TenantSeries {
+    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut out = Exposition { encoder };
+        parts().try_for_each(|part| match part {
+            Part::Broker(_) => Ok(()),
+            Part::Tenant(encode) => encode(self, &mut out),
+        })
     }
 }
 
 impl Snapshot {
+    /// Whether sums over the cores may be exported (invariant 4).
+    fn has_all_cores(&self) -> bool {
+        self.cores.len() == usize::from(self.cores_expected)
+    }
+
     /// Returns one sample per core, labeled with the core index.
     fn by_core<'s>(
         &'s self,
@@ -234,20 +284,6 @@ impl Snapshot {
     ) -> impl Iterator<Item = (Labels, u64)> + 's {
         let cores = self.cores.iter();
         cores.map(move |(index, core)| (vec![("core", index.to_string())], value(core)))
-    }
-
-    fn omissions(&self, out: &mut Exposition<'_>) -> fmt::Result {
-        let omitted = [
-            ("partition", self.logs.omitted_partitions),
-            ("topic", self.logs.omitted_topics),
-            ("group", self.group_lags.omitted_groups),
-            ("committed_offset", self.group_lags.omitted_offsets),
-        ];
-        out.gauges(
-            "corelog_metrics_omitted",
-            "Objects whose series are missing from this scrape",
-            omitted.map(|(kind, count)| (vec![("kind", kind.to_owned())], count as u64)),
-        )
     }
 
     fn process(&self, out: &mut Exposition<'_>) -> fmt::Result {

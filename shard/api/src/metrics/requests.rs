@@ -110,13 +110,18 @@ impl Snapshot {
         labels: impl Fn(Counter) -> Option<Labels> + Copy + 's,
     ) -> impl Iterator<Item = (Labels, u64)> + 's {
         self.cores.iter().flat_map(move |(index, core)| {
-            core.shard_counters
+            let counted = core
+                .shard_counters
                 .iter()
-                .filter_map(move |(counter, count)| {
-                    let mut all_labels = vec![("core", index.to_string())];
-                    all_labels.extend(labels(*counter)?);
-                    Some((all_labels, *count))
-                })
+                .map(|(counter, count)| (*counter, *count));
+            let zeros =
+                Counter::from_zero().filter(|counter| !core.shard_counters.contains_key(counter));
+            let counters = counted.chain(zeros.map(|counter| (counter, 0)));
+            counters.filter_map(move |(counter, count)| {
+                let mut all_labels = labels(counter)?;
+                all_labels.insert(0, ("core", index.to_string()));
+                Some((all_labels, count))
+            })
         })
     }
 

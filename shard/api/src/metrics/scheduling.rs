@@ -5,9 +5,9 @@ use std::fmt;
 
 use corelog_engine::fairness::QueueUsage;
 use corelog_engine::ids::{CoreIndex, TenantId};
-use corelog_engine::tenant::Registry;
 
 use super::exposition::Exposition;
+use super::tenants::TenantLimits;
 use crate::mesh::CoreReport;
 
 /// Maximum tenants with series. Those with the most CPU time are exported.
@@ -22,12 +22,15 @@ pub(super) struct TenantTotals {
     waiting_operations: u64,
 }
 
-/// The tenants that have used this broker, by name.
-#[derive(Debug)]
+/// The tenants by name.
+#[derive(Debug, Default)]
 pub(super) struct SchedulingMetrics(pub Vec<(String, TenantTotals)>);
 
 impl SchedulingMetrics {
-    pub fn collect(registry: &Registry, cores: &[(CoreIndex, CoreReport)]) -> Self {
+    pub fn collect(
+        tenants: &BTreeMap<TenantId, TenantLimits>,
+        cores: &[(CoreIndex, CoreReport)],
+    ) -> Self {
         let mut totals = BTreeMap::<TenantId, TenantTotals>::new();
         for (_, core) in cores {
             for &QueueUsage {
@@ -51,9 +54,11 @@ impl SchedulingMetrics {
                 totals.waiting_operations += waiting as u64;
             }
         }
-        let named = |(id, totals)| Some((registry.tenant(id)?.name.clone(), totals));
-        let mut tenants: Vec<(String, TenantTotals)> =
-            totals.into_iter().filter_map(named).collect();
+        let mut tenants = Vec::from_iter(
+            tenants
+                .iter()
+                .map(|(id, tenant)| (tenant.name.clone(), totals.remove(id).unwrap_or_default())),
+        );
         tenants.sort_by_key(|(_, totals)| std::cmp::Reverse(totals.cpu_us));
         tenants.truncate(TENANTS_MAX);
         Self(tenants)

@@ -128,7 +128,9 @@ impl Snapshot {
             [
                 failures("unavailable", |counters| counters.reads_unavailable),
                 failures("lost", |counters| counters.reads_lost),
-            ],
+            ]
+            .into_iter()
+            .filter(|_| self.has_all_cores()),
         )?;
         out.gauges(
             "corelog_remote_upload_lag_bytes",

@@ -1,4 +1,4 @@
-//! Usage, limits, throttling and rejections per tenant. An unused quota has no usage series.
+//! Usage, limits, throttling and rejections per tenant.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use corelog_engine::ids::TenantId;
 use corelog_engine::quota::{QuotaView, Usage, UsageTable};
-use corelog_engine::tenant::{Quota, Quotas, Registry};
+use corelog_engine::tenant::{Quota, Quotas, Tenant};
 
 use super::exposition::{Exposition, Labels};
 
@@ -49,6 +49,13 @@ const RATE_COUNTERS: [(Quota, &str, &str); 7] = [
     ),
 ];
 
+/// The quotas that can hold back a tenant without a limit of its own: by the limit of a client id, or because of full disks.
+const IMPLICIT_QUOTAS: [Quota; 3] = [
+    Quota::IngressBytesPerS,
+    Quota::EgressBytesPerS,
+    Quota::StoredBytes,
+];
+
 /// The values of one scrape.
 #[derive(Debug)]
 pub(super) struct TenantMetrics {
@@ -63,10 +70,17 @@ pub(super) struct TenantLimits {
     pub quotas: Quotas,
 }
 
+impl TenantLimits {
+    /// Whether `quota` can delay or reject the tenant's requests.
+    fn is_subject_to(&self, quota: Quota) -> bool {
+        quota != Quota::BurstMs
+            && (self.quotas.contains_key(&quota) || IMPLICIT_QUOTAS.contains(&quota))
+    }
+}
+
 impl TenantMetrics {
-    pub fn new(view: Arc<QuotaView>, registry: &Registry) -> Self {
-        let tenants = registry.tenants();
-        let tenants = tenants.map(|tenant| {
+    pub fn new<'t>(view: Arc<QuotaView>, tenants: impl IntoIterator<Item = &'t Tenant>) -> Self {
+        let tenants = tenants.into_iter().map(|tenant| {
             (
                 tenant.id,
                 TenantLimits {
@@ -84,12 +98,9 @@ impl TenantMetrics {
     pub fn encode(&self, out: &mut Exposition<'_>) -> fmt::Result {
         let QuotaView { broker, totals, .. } = &*self.view;
         for (quota, name, help) in RATE_COUNTERS {
-            let entries = totals.iter().filter(|(_, counted, _)| *counted == quota);
-            let samples = entries.filter_map(|(id, _, usage)| {
-                Some((
-                    vec![("tenant", self.tenants.get(&id)?.name.clone())],
-                    usage.used,
-                ))
+            let samples = self.tenants.iter().map(|(id, tenant)| {
+                let labels = vec![("tenant", tenant.name.clone())];
+                (labels, totals.get(*id, quota).used)
             });
             out.counters(name, help, samples)?;
         }
@@ -123,7 +134,10 @@ impl TenantMetrics {
             "Requests and connections that the quota rejected",
             self.entries(totals)
                 .map(|(labels, usage)| (labels, usage.rejections)),
-        )?;
+        )
+    }
+
+    pub fn encode_disk_pressure(&self, out: &mut Exposition<'_>) -> fmt::Result {
         out.gauges(
             "corelog_disk_pressure",
             "1 if low-priority tenants have no bursts, 2 if over-quota tenants are also rejected",
@@ -131,10 +145,14 @@ impl TenantMetrics {
         )
     }
 
+    /// The quotas that each tenant has used or is subject to. Series for all would multiply the size of a scrape.
     fn entries(&self, table: &UsageTable) -> impl Iterator<Item = (Labels, Usage)> {
-        let entries = table.iter();
-        entries.filter_map(|(id, quota, usage)| {
-            Some((labels(&self.tenants.get(&id)?.name, quota), usage))
+        self.tenants.iter().flat_map(move |(id, tenant)| {
+            Quota::ALL.into_iter().filter_map(move |quota| {
+                let usage = table.get(*id, quota);
+                let is_exported = usage != Usage::default() || tenant.is_subject_to(quota);
+                is_exported.then(|| (labels(&tenant.name, quota), usage))
+            })
         })
     }
 }

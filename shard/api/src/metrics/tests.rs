@@ -1,7 +1,7 @@
 #[path = "../../../../tests/harness/src/reference.rs"]
 mod regions;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use corelog_engine::disk::DiskLevel;
 use corelog_engine::disk_space::SpaceReport;
@@ -16,15 +16,17 @@ use corelog_engine::tenant::Quota;
 use corelog_net::operations::payloads::Direction;
 
 use self::regions::{assert_generated, code, table};
-use super::group_lags::{CommittedOffset, GroupMetrics};
-use super::logs::{PartitionMetrics, TopicTotals};
-use super::tenants::TenantLimits;
+use super::group_lags::{CommittedOffset, GroupLags, GroupMetrics};
+use super::latency::TenantLatencies;
+use super::logs::{LogMetrics, PartitionMetrics, TopicTotals};
+use super::scheduling::SchedulingMetrics;
+use super::tenants::{TenantLimits, TenantMetrics};
 use super::*;
 use crate::counters::{AdmissionRejection, CloseReason, Counter, CounterValues, PastEndOutcome};
 use crate::latency::{Latencies, Sample, Selection};
 use crate::mesh::ReplicaActivity;
 
-fn latency() -> LatencyMetrics {
+fn latency() -> (LatencyMetrics, TenantLatencies) {
     let sample = Sample {
         total_us: 700,
         stages: Default::default(),
@@ -33,10 +35,12 @@ fn latency() -> LatencyMetrics {
     latencies.record_publish(sample);
     latencies.record_for_tenant(TenantId(1), sample, |_| true);
     let report = latencies.report(&Selection::Broker([TenantId(1)].into()));
-    LatencyMetrics {
-        cores: vec![(CoreIndex(0), report.clone()), (CoreIndex(1), report)],
-        tenant_names: [(TenantId(1), "shop".into())].into(),
-    }
+    let of_tenants = TenantLatencies {
+        names: [(TenantId(1), "shop".into())].into(),
+        parts: vec![(TenantId(1), report.tenants[&TenantId(1)].clone()); 2],
+    };
+    let cores = vec![(CoreIndex(0), report.clone()), (CoreIndex(1), report)];
+    (LatencyMetrics { cores }, of_tenants)
 }
 
 fn snapshot() -> Snapshot {
@@ -147,17 +151,51 @@ fn snapshot() -> Snapshot {
         usage.totals.add_used(TenantId(1), quota, 7);
     }
     usage.broker.add_used(TenantId(1), Quota::Groups, 2);
+    let (latency, latencies) = latency();
     Snapshot {
-        tenants: TenantMetrics {
-            view: usage.into(),
-            tenants: [(
-                TenantId(1),
-                TenantLimits {
-                    name: "shop".into(),
-                    quotas: [(Quota::Groups, 5)].into(),
-                },
-            )]
-            .into(),
+        tenants: TenantSeries {
+            latencies,
+            scheduling: SchedulingMetrics(vec![Default::default()]),
+            logs: LogMetrics {
+                partitions: vec![(
+                    vec![tenant(), topic(), ("partition", String::from("0"))],
+                    PartitionMetrics { log, activity },
+                )],
+                topics: vec![(vec![tenant(), topic()], TopicTotals::default())],
+                omitted_partitions: 11,
+                omitted_topics: 0,
+            },
+            group_lags: GroupLags {
+                series: vec![GroupMetrics {
+                    tenant: String::from("t"),
+                    group: String::from("g"),
+                    topic: topic().1,
+                    records: 9,
+                    age_ms: Some(1),
+                    net_rate: Some(3.0),
+                    share: Some(Default::default()),
+                    ..GroupMetrics::default()
+                }],
+                offsets: vec![CommittedOffset {
+                    tenant: TenantId(1),
+                    series: 0,
+                    partition: 2,
+                    offset: Offset(21),
+                    lag: 9,
+                }],
+                ..GroupLags::default()
+            },
+            usage: TenantMetrics {
+                view: usage.into(),
+                tenants: [(
+                    TenantId(1),
+                    TenantLimits {
+                        name: "shop".into(),
+                        quotas: [(Quota::Groups, 5)].into(),
+                    },
+                )]
+                .into(),
+            },
         },
         tls_files: ["client", "peer"].map(|listener| {
             (
@@ -171,37 +209,7 @@ fn snapshot() -> Snapshot {
         control_faults: Default::default(),
         cores: vec![(CoreIndex(0), report.clone()), (CoreIndex(1), report)],
         cores_expected: 2,
-        latency: latency(),
-        scheduling: SchedulingMetrics(vec![Default::default()]),
-        logs: LogMetrics {
-            partitions: vec![(
-                vec![tenant(), topic(), ("partition", String::from("0"))],
-                PartitionMetrics { log, activity },
-            )],
-            topics: vec![(vec![tenant(), topic()], TopicTotals::default())],
-            omitted_partitions: 11,
-            omitted_topics: 0,
-        },
-        group_lags: GroupLags {
-            series: vec![GroupMetrics {
-                tenant: String::from("t"),
-                group: String::from("g"),
-                topic: topic().1,
-                records: 9,
-                age_ms: Some(1),
-                net_rate: Some(3.0),
-                share: Some(Default::default()),
-                ..GroupMetrics::default()
-            }],
-            offsets: vec![CommittedOffset {
-                tenant: TenantId(1),
-                series: 0,
-                partition: 2,
-                offset: Offset(21),
-                lag: 9,
-            }],
-            ..GroupLags::default()
-        },
+        latency,
         partition_sums: PartitionCounts {
             partitions: 5,
             leaderless: 1,
@@ -290,9 +298,72 @@ fn counters_gauges_and_labels_are_exposed() {
     }
 }
 
+/// The names of the counters that have a sample in `snapshot`.
+fn sampled_counters(snapshot: Snapshot) -> BTreeSet<String> {
+    let text = encode_snapshot(snapshot).unwrap();
+    let names = text
+        .lines()
+        .filter_map(|line| line.split(['{', ' ']).next());
+    let counters = names.filter_map(|name| name.strip_prefix("corelog_")?.strip_suffix("_total"));
+    counters.map(String::from).collect()
+}
+
+#[test]
+fn counters_exist_before_their_first_event() {
+    let mut idle = snapshot();
+    for (_, core) in &mut idle.cores {
+        core.counters = Default::default();
+        core.shard_counters.clear();
+    }
+    idle.tenants.usage.view = Default::default();
+    idle.tenants.latencies.parts.clear();
+    idle.tenants.scheduling = SchedulingMetrics::collect(&idle.tenants.usage.tenants, &idle.cores);
+    let missing = &sampled_counters(snapshot()) - &sampled_counters(idle);
+    let with_open_labels = [
+        "authentication_failures",
+        "authentications",
+        "http_errors",
+        "http_requests",
+        "kafka_errors",
+        "kafka_requests",
+        "kafka_unsupported_requests",
+        "payload_urls",
+        "produce_errors",
+        "sessions_closed",
+    ];
+    assert_eq!(Vec::from_iter(missing), with_open_labels);
+}
+
+#[test]
+fn sums_over_the_cores_need_all_cores() {
+    let mut partial = snapshot();
+    partial.cores.pop();
+    let missing = &sampled_counters(snapshot()) - &sampled_counters(partial);
+    let sums = [
+        "drive_errors",
+        "drive_written_bytes",
+        "handshake_failures",
+        "handshakes",
+        "partitioner_conflicts",
+        "remote_read_failures",
+    ];
+    assert_eq!(Vec::from_iter(missing), sums);
+}
+
+#[test]
+fn tenant_gets_exactly_the_series_with_a_tenant() {
+    let has_tenant =
+        |line: &&str| line.contains("tenant=\"") || line.starts_with("corelog_metrics_omitted");
+    let own = encode_snapshot(snapshot().tenants).unwrap();
+    assert_eq!(
+        Vec::from_iter(own.lines().filter(|line| !line.starts_with('#'))),
+        Vec::from_iter(exposed().lines().filter(has_tenant))
+    );
+}
+
 #[test]
 fn partitions_that_need_attention_precede_busy_and_idle_ones() {
-    let idle = snapshot().logs.partitions[0].1;
+    let idle = snapshot().tenants.logs.partitions[0].1;
     let [mut busy, mut lagging, mut blocked] = [idle; 3];
     busy.activity.load = u64::MAX;
     lagging.activity.follower_lag = 5_000;
@@ -303,7 +374,7 @@ fn partitions_that_need_attention_precede_busy_and_idle_ones() {
 
 /// The metrics of one of the [`SECTIONS`].
 #[derive(Debug)]
-struct Section(&'static [Encode]);
+struct Section(&'static [Part]);
 
 impl Collector for Section {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
@@ -311,7 +382,7 @@ impl Collector for Section {
         let mut out = Exposition { encoder };
         self.0
             .iter()
-            .try_for_each(|encode| encode(&snapshot, &mut out))
+            .try_for_each(|part| part.encode(&snapshot, &mut out))
     }
 }
 

@@ -12,6 +12,9 @@ use crate::tls::files::FileStatus;
 
 impl Snapshot {
     pub(super) fn handshakes(&self, out: &mut Exposition<'_>) -> fmt::Result {
+        if !self.has_all_cores() {
+            return Ok(());
+        }
         let on_cores = |counter: Counter| -> u64 {
             self.cores
                 .iter()
