@@ -115,7 +115,8 @@ def check_monitoring(kubelet):
         probe = ["--header", f"Host: {name}", "--output", "/dev/null", "--write-out", "%{http_code}"]
         assert run("curl", "--silent", *options[:2], *options[4:], *probe, f"{endpoint['scheme']}://{target}/health/live") == status
     groups = api(f"{resources}/prometheusrules/corelog")["spec"]["groups"]
-    assert sum(len(group["rules"]) for group in groups) == (CHART / "files/alerts.yaml").read_text().count("- alert:")
+    alerts, usage = ((CHART / f"files/{name}.yaml").read_text() for name in ["alerts", "usage"])
+    assert sum(len(group["rules"]) for group in groups) == alerts.count("- alert:") + usage.count("- record:")
     assert groups[0]["rules"][0]["annotations"]["runbook_url"].startswith("https://docs.test/runbooks.html#")
     dashboard = api(f"{CORE}/configmaps/corelog-dashboard")["data"]["corelog.json"]
     assert json.loads(dashboard) == json.loads((CHART / "files/dashboard.json").read_text())

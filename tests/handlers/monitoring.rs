@@ -33,7 +33,8 @@ const PUBLISHES: &str = "publishes_total published_records_total published_bytes
     publish_stage_duration_seconds partition_published_records_total partition_published_bytes_total partition_high_watermark
     partition_last_stable_offset topic_log_bytes journal_appends_total journal_writes_total memory_budget_used_bytes
     leader_load_bytes_per_second replica_load_bytes_per_second topic_hot_key_records_per_second topic_hot_key_bytes_per_second
-    tenant_ingress_bytes_total scheduler_cpu_microseconds_total anonymous_requests_total";
+    tenant_ingress_records_total tenant_ingress_bytes_total tenant_cpu_microseconds_total scheduler_cpu_microseconds_total
+    anonymous_requests_total";
 const RETRIES: &str = "duplicate_publishes_total producer_state_bytes";
 const FETCHES: &str =
     "fetched_bytes_total fetch_duration_seconds cache_hits_total tenant_egress_bytes_total";
@@ -111,6 +112,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("../tools/canary/src/tests", "canary_order_violations_total"),
     ("handlers/delivery/holds", "group_held_bytes"),
     ("handlers/payloads/http", "payload_transfers_total"),
+    ("handlers/payloads/tenants", "tenant_upload_bytes_total tenant_download_bytes_total"),
     ("handlers/security/tokens", "jwks_load_failures_total"),
     ("handlers/tiering", "scrub_errors_total batches_repaired_total"),
     ("steps/src/security/tls", "handshake_failures_total"),

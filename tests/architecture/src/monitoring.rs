@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::Violation;
 use super::source::{SourceFile, has_word};
 
-/// Alert rules, their tests and the dashboard.
+/// Alert and recording rules, their tests and the dashboard.
 const MONITORING_DIRECTORY: &str = "docs/monitoring/";
 /// The metrics reference. A test in `corelog-service` generates it.
 const REFERENCE: &str = "docs/metrics.md";
@@ -32,9 +32,10 @@ pub fn check_monitored_metrics(files: &[SourceFile]) -> Vec<Violation> {
         .collect();
     let mut violations = Vec::new();
     for (file, line_number, line) in monitoring_lines(files) {
-        for word in
-            line.split(|character: char| !character.is_ascii_alphanumeric() && character != '_')
-        {
+        // The name of a recorded series has colons, and so does not start like a metric.
+        for word in line.split(|character: char| {
+            !character.is_ascii_alphanumeric() && !matches!(character, '_' | ':')
+        }) {
             let metric = word.strip_suffix("_bucket").unwrap_or(word);
             if word.starts_with("corelog_") && !known.contains(metric) {
                 let reason = format!("{REFERENCE} has no metric `{metric}`");

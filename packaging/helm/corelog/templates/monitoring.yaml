@@ -45,7 +45,10 @@ metadata:
   name: {{ $name }}
   {{- include "corelog.monitoringMetadata" . | nindent 2 }}
 {{- $runbooks := "file:///usr/share/doc/corelog/docs/runbooks.md" }}
-spec: {{- .Files.Get "files/alerts.yaml" | replace $runbooks (.Values.monitoring.runbookUrl | default $runbooks) | fromYaml | toYaml | nindent 2 }}
+{{- $alerts := .Files.Get "files/alerts.yaml" | replace $runbooks (.Values.monitoring.runbookUrl | default $runbooks) | fromYaml }}
+{{- $usage := .Files.Get "files/usage.yaml" | fromYaml }}
+spec:
+  groups: {{- concat $alerts.groups $usage.groups | toYaml | nindent 4 }}
 {{- end }}
 {{- if .Values.monitoring.dashboard }}
 ---
