@@ -424,12 +424,9 @@ fn switch_mode(
     is_on: bool,
     view: &View<'_>,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
-    let registration = find_broker(broker, view)?;
-    let from = registration.mode;
-    if from != mode && registration.is_decommissioned() {
-        return reject(format!(
-            "broker {broker} is removed; to use it again, start it and run `corelog cluster decommission {broker} --cancel`"
-        ));
+    let from = find_broker(broker, view)?.mode;
+    if from != mode {
+        reject_removed(broker, view.image)?;
     }
     if from != mode
         && let Some(command) = from.command()
@@ -449,6 +446,7 @@ fn set_pool(
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     find_broker(broker, view)?;
     if let Some(pool) = &pool {
+        reject_removed(broker, view.image)?;
         check_name("pool", pool, "._-").or_else(reject)?;
     }
     Ok(vec![MetadataRecord::BrokerPoolChanged { broker, pool }])
@@ -659,6 +657,17 @@ fn find_broker<'a>(broker: BrokerId, view: &View<'a>) -> Result<&'a Broker, Deta
         Some(registered) => Ok(registered),
         None => reject(format!("broker {broker} is unknown")),
     }
+}
+
+/// Rejects a change that applies only to a member.
+pub(super) fn reject_removed(broker: BrokerId, image: &Image) -> Result<(), DetailedRejection> {
+    if !image.broker(broker).is_some_and(Broker::is_decommissioned) {
+        return Ok(());
+    }
+    let detail = format!(
+        "broker {broker} is removed; to use it again, start it and run `corelog cluster decommission {broker} --cancel`"
+    );
+    Err(DetailedRejection::new(Rejection::InvalidRequest, detail))
 }
 
 fn find_partition<'a>(

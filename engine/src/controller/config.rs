@@ -5,6 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
+use super::admin::reject_removed;
 use super::placement::check_coordinator_zone;
 use super::topics::TopicDefaults;
 use crate::ids::BrokerId;
@@ -17,12 +18,17 @@ use crate::rejection::{DetailedRejection, Rejection};
 /// Returns the record that changes settings, or none if they already have these values.
 ///
 /// # Errors
-/// [`Rejection::InvalidConfig`] naming the setting, or [`Rejection::InvalidRequest`] for an unknown broker.
+/// [`Rejection::InvalidConfig`] naming the setting, or [`Rejection::InvalidRequest`] for an unknown or removed broker.
 pub fn change_config(
     image: &Image,
     change: &ClusterConfigChange,
 ) -> Result<Vec<MetadataRecord>, DetailedRejection> {
     let change = change.normalized()?;
+    if let Some(broker) = change.broker
+        && change.values.iter().any(|(_, value)| value.is_some())
+    {
+        reject_removed(broker, image)?;
+    }
     check_replication_factor(image, &change)?;
     check_coordinator_zone(image, &change)?;
     match image.is_config_changed_by(&change) {

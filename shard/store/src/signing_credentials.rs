@@ -148,8 +148,7 @@ fn find_expiry(body: &str) -> Option<SystemTime> {
         Some((_, rest)) => rest.split('<').next()?,
         None => body.split_once("\"Expiration\"")?.1.split('"').nth(1)?,
     };
-    let seconds = time.trim().parse::<jiff::Timestamp>().ok()?.as_second();
-    SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds.try_into().ok()?))
+    time.trim().parse::<jiff::Timestamp>().ok()?.try_into().ok()
 }
 
 #[cfg(test)]

@@ -117,4 +117,17 @@ fn commands_leave_out_a_removed_broker() {
     let result = corelog(&bundle, None).unwrap();
     assert!(result.contains(r#""brokers":3"#), "{result}");
     assert!(result.contains(r#""errors":[]"#), "{result}");
+
+    let address = cluster.brokers[0].http_address();
+    for (command, expected) in [
+        ("set-pool 3 gold", "is removed"),
+        (
+            "config set --broker 3 replica_copy_bytes_per_s=268435456",
+            "is removed",
+        ),
+        ("drive list --broker 3", "has no broker 3"),
+    ] {
+        let error = corelog(&format!("cluster {command} --http {address}"), None).unwrap_err();
+        assert!(error.contains(expected), "{command}: {error}");
+    }
 }
