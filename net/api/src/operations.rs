@@ -13,6 +13,7 @@ use crate::messages::MessageQuery;
 use crate::payloads::SignedToken;
 use crate::performance::LatencyQuery;
 use crate::publish::{MessageParameters, PublishRequest, PublishResponse};
+use crate::schemas::SchemaQuery;
 use crate::share::PausedQuery;
 use crate::tenants::TenantQuery;
 use crate::users::PermissionQuery;
@@ -181,7 +182,7 @@ operations! {
 
     /// Look up the schema of a message in the schema registry.
     GetSchema: GET "/v1/topics/{topic}/schemas/{schema}" {
-        call: get_schema(topic: String, schema: u32),
+        call: get_schema(topic: String, schema: u32, [query: SchemaQuery]),
         response: 200 schemas::RegisteredSchema,
         priority: Data, memory: Entries, quota: Cpu,
         document: [forwarded().errors(&[404, 502])],
@@ -861,7 +862,7 @@ operations! {
         document: [errors(&[503])],
     }
 
-    /// Get metrics in the OpenMetrics format.
+    /// Get the metrics of the broker, or of the caller's tenant, in the OpenMetrics format.
     Metrics: GET "/metrics" {
         call: metrics,
         response: 200 Raw,

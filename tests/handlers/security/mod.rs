@@ -5,6 +5,7 @@ mod authentication;
 mod authorization;
 mod kafka_conformance;
 mod latency;
+mod metrics;
 mod native_client;
 mod pipelining;
 mod quotas;

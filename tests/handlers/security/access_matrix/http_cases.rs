@@ -131,7 +131,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
             json!({ "topic": "failing", "shadow_group": "repair" }),
         ),
         "pause_redrive" | "resume_redrive" | "cancel_redrive" => (consumer, Null),
-        "describe_cluster" | "cluster_health" | "metrics" | "delete_tenant" => (Operator, Null),
+        "describe_cluster" | "cluster_health" | "delete_tenant" => (Operator, Null),
         "list_partitions" => (Operator, Null),
         "describe_rebalance" | "plan_rebalance" => (Operator, Null),
         "list_stored_topics" | "check_store" => (Operator, Null),
@@ -151,7 +151,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         "list_tenants" | "describe_tenant" | "describe_quotas" | "describe_quota_rules" => {
             (Acls(&[("cluster", "describe_configs")]), Null)
         }
-        "describe_latency" => (Acls(&[("cluster", "describe_configs")]), Null),
+        "describe_latency" | "metrics" => (Acls(&[("cluster", "describe_configs")]), Null),
         "describe_resources" | "describe_diagnostics" => (Operator, Null),
         "create_tenant" => (Operator, json!({ "name": "created" })),
         "change_tenant" => (Operator, json!({ "weight": 9 })),
