@@ -104,8 +104,9 @@ pub use subscriptions::{
 pub use tenants::{change_registry, ensure_initial_operator, reset_initial_operator};
 pub use topic_changes::{MirroredPartitions, TopicChange, change_topic};
 pub use topics::{
-    TopicDefaults, TopicPlan, TopicRequest, create_topic, delete_topic, ensure_objects_topic,
-    ensure_offsets_topic, ensure_transactions_topic,
+    TopicDefaults, TopicPlan, TopicRequest, check_segment_settings, create_topic,
+    default_replication_factor, delete_topic, ensure_objects_topic, ensure_offsets_topic,
+    ensure_transactions_topic,
 };
 
 use self::admin::{PendingCommands, not_controller};

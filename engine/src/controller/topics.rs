@@ -542,7 +542,7 @@ pub(super) fn check_settings_size(
 
 /// Limits the rate at which a tenant creates files, which no quota counts. The tenant `default` is
 /// exempt, and the broker's defaults are always valid.
-pub(super) fn check_segment_settings(
+pub fn check_segment_settings(
     tenant: &str,
     settings: &TopicSettings,
     defaults: &TopicSettings,
@@ -591,6 +591,15 @@ fn partition_count(requested: i32, defaults: &TopicDefaults) -> Result<u32, Deta
          the default"
         ),
     ))
+}
+
+/// The replication factor of a topic that is created without one.
+pub fn default_replication_factor(image: &Image) -> usize {
+    let configured = image
+        .config()
+        .integer(ClusterSetting::DefaultReplicationFactor);
+    let automatic = image.failure_domain_count().min(FAULT_TOLERANT_REPLICAS);
+    usize::try_from(configured).unwrap_or(automatic)
 }
 
 fn replication_factor(

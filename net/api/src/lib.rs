@@ -21,6 +21,7 @@ pub mod attention;
 pub mod cluster;
 pub mod config;
 pub mod dead_letters;
+pub mod definitions;
 pub mod drives;
 mod field;
 pub mod groups;

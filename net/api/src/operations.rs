@@ -18,9 +18,9 @@ use crate::share::PausedQuery;
 use crate::tenants::TenantQuery;
 use crate::users::PermissionQuery;
 use crate::{
-    Page, Raw, TenantPage, acls, attention, cluster, config, dead_letters, drives, groups,
-    messages, payloads, performance, publish, rebalance, schemas, search, share, store, tenants,
-    topics, trace, transactions, users,
+    Page, Raw, TenantPage, acls, attention, cluster, config, dead_letters, definitions, drives,
+    groups, messages, payloads, performance, publish, rebalance, schemas, search, share, store,
+    tenants, topics, trace, transactions, users,
 };
 
 operations! {
@@ -38,7 +38,16 @@ operations! {
         body: Json(topics::CreateTopicRequest),
         response: 201 topics::Topic<'static>,
         priority: Admin, memory: Entries, quota: Cpu,
-        document: [etag().forwarded().errors(&[409, 507])],
+        document: [etag().forwarded().errors(&[404, 409, 507])],
+    }
+
+    /// Check whether a topic could be created.
+    ValidateTopic: POST "/v1/topics:validate" {
+        call: validate_topic,
+        body: Json(topics::CreateTopicRequest),
+        response: 204 (),
+        priority: Admin, memory: Entries, quota: Cpu,
+        document: [forwarded().errors(&[404, 409, 507])],
     }
 
     /// Describe a topic and its partitions.
@@ -265,14 +274,15 @@ operations! {
 
     /// Describe the settings of a group.
     DescribeGroupSettings: GET "/v1/groups/{group}/settings" {
-        call: describe_group_settings(group: String),
+        call: describe_group_settings(group: String, [query: TenantQuery]),
         response: 200 groups::GroupSettingsResponse,
         priority: Admin, memory: Entries, quota: Cpu,
+        document: [errors(&[404])],
     }
 
     /// Change the settings of a group, which need not exist yet.
     ChangeGroupSettings: PATCH "/v1/groups/{group}/settings" {
-        call: change_group_settings(group: String),
+        call: change_group_settings(group: String, [query: TenantQuery]),
         body: Patch(groups::ChangeGroupSettingsRequest),
         response: 200 groups::GroupSettingsResponse,
         priority: Admin, memory: Entries, quota: Cpu,
@@ -281,7 +291,7 @@ operations! {
 
     /// Say what the deletion of a group would discard.
     PreviewGroupDeletion: GET "/v1/groups/{group}/deletion-preview" {
-        call: preview_group_deletion(group: String),
+        call: preview_group_deletion(group: String, [query: TenantQuery]),
         response: 200 groups::GroupDeletionPreview,
         priority: Admin, memory: Unpaged, quota: Cpu,
         document: [forwarded().errors(&[404])],
@@ -289,7 +299,7 @@ operations! {
 
     /// Delete a group that has no members and no running workers.
     DeleteGroup: DELETE "/v1/groups/{group}" {
-        call: delete_group(group: String),
+        call: delete_group(group: String, [query: TenantQuery]),
         response: 204 (),
         priority: Admin, memory: Entries, quota: Exempt,
         document: [forwarded().errors(&[404, 409])],
@@ -674,12 +684,53 @@ operations! {
         document: [optional_body().forwarded().errors(&[404, 409])],
     }
 
+    /// Check whether a password is the user's current one.
+    ComparePassword: POST "/v1/users/{user}/password:compare" {
+        call: compare_password(user: String),
+        body: Json(definitions::ComparePasswordRequest),
+        response: 200 definitions::PasswordComparison,
+        priority: Admin, memory: Entries, quota: Cpu,
+        document: [errors(&[404, 503])],
+    }
+
     /// Delete a user and its ACLs.
     DeleteUser: DELETE "/v1/users/{user}" {
         call: delete_user(user: String),
         response: 204 (),
         priority: Admin, memory: Entries, quota: Cpu,
         document: [forwarded().errors(&[404, 409])],
+    }
+
+    /// List the password hashes of all users, for a backup.
+    ListPasswordHashes: GET "/v1/password-hashes" {
+        call: list_password_hashes([page: Page]),
+        response: 200 definitions::PasswordHashList,
+        priority: Admin, memory: Page, quota: Cpu,
+    }
+
+    /// Create or change a user with the password hashes of a backup.
+    RestoreUser: POST "/v1/users:restore" {
+        call: restore_user,
+        body: Json(definitions::RestoreUserRequest),
+        response: 204 (),
+        priority: Admin, memory: Entries, quota: Cpu,
+        document: [forwarded().errors(&[404, 409])],
+    }
+
+    /// List what is needed to create the topics again.
+    ListTopicDefinitions: GET "/v1/definitions/topics" {
+        call: list_topic_definitions([page: TenantPage]),
+        response: 200 definitions::TopicDefinitionList,
+        priority: Admin, memory: Page, quota: Cpu,
+        document: [errors(&[404])],
+    }
+
+    /// List the groups that have settings, with those settings.
+    ListGroupDefinitions: GET "/v1/definitions/groups" {
+        call: list_group_definitions([page: TenantPage]),
+        response: 200 definitions::GroupDefinitionList,
+        priority: Admin, memory: Page, quota: Cpu,
+        document: [errors(&[404])],
     }
 
     /// Describe the cluster and its brokers.

@@ -137,6 +137,10 @@ pub struct Tenant {
     /// The limits that apply, including those of the rule for all tenants.
     #[cfg_attr(feature = "openapi", schema(value_type = Quotas))]
     pub quotas: BTreeMap<String, u64>,
+    /// The limits that were set for this tenant.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Quotas>, nullable = false))]
+    pub own_quotas: Option<BTreeMap<String, u64>>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -36,8 +36,8 @@ pub enum ReplicaRole {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(deny_unknown_fields)]
 pub struct CreateTopicRequest {
-    /// The topic name.
-    #[cfg_attr(feature = "openapi", schema(value_type = schema::TopicName))]
+    /// The topic name. An operator can create a topic of another tenant as `TENANT/TOPIC`.
+    #[cfg_attr(feature = "openapi", schema(value_type = schema::QualifiedTopicName))]
     pub name: String,
     /// The partition count. If absent, the broker's default applies.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -43,9 +43,9 @@ pub fn requested_filters(body: api::DeleteAclsRequest) -> Vec<AclFilter> {
     body.filters.into_iter().map(convert).collect()
 }
 
-/// Returns 200 with the listed or deleted ACLs.
-pub fn acls_response(acls: impl IntoIterator<Item = Acl>) -> HttpResponse {
-    let view = |acl: Acl| api::Acl {
+/// Describes an ACL.
+pub fn acl_view(acl: Acl) -> api::Acl {
+    api::Acl {
         user: acl.user,
         resource_type: acl.resource_type.to_api(),
         pattern_type: acl.pattern_type.to_api(),
@@ -53,7 +53,11 @@ pub fn acls_response(acls: impl IntoIterator<Item = Acl>) -> HttpResponse {
         host: acl.host,
         operation: acl.operation.to_api(),
         permission: acl.permission.to_api(),
-    };
-    let acls = acls.into_iter().map(view).collect();
+    }
+}
+
+/// Returns 200 with the listed or deleted ACLs.
+pub fn acls_response(acls: impl IntoIterator<Item = Acl>) -> HttpResponse {
+    let acls = acls.into_iter().map(acl_view).collect();
     HttpResponse::json(200, &api::AclList { acls })
 }

@@ -34,6 +34,7 @@ pub mod cluster;
 pub mod cluster_health;
 pub mod config;
 pub mod dead_letters;
+pub mod definitions;
 pub mod redrives;
 pub mod deletion;
 pub mod drives;

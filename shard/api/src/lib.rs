@@ -21,6 +21,7 @@ mod kafka;
 mod cluster;
 mod topics;
 mod tenants;
+mod definitions;
 mod payloads;
 mod produce;
 mod transactions;

@@ -3,6 +3,7 @@
 mod access_matrix;
 mod authentication;
 mod authorization;
+mod definitions;
 mod kafka_conformance;
 mod latency;
 mod metrics;

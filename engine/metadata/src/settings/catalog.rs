@@ -234,7 +234,7 @@ impl Domain {
     }
 
     /// The canonical spelling of `value`, or an error that names the setting.
-    pub(super) fn validate(self, name: &str, value: &str) -> Result<String, DetailedRejection> {
+    pub fn validate(self, name: &str, value: &str) -> Result<String, DetailedRejection> {
         self.normalize(value)
             .ok_or_else(|| self.reject(name, value))
     }

@@ -472,6 +472,30 @@ impl TopicSettings {
         described
     }
 
+    /// The values of the explicitly set settings.
+    pub fn explicit_values(&self, partitioner: Partitioner) -> BTreeMap<String, String> {
+        let settings = Setting::ALL.iter();
+        settings
+            .filter(|setting| self.explicit.contains(**setting))
+            .map(|setting| (setting.name().into(), self.value(*setting, partitioner)))
+            .collect()
+    }
+
+    /// The values that the topic has from earlier cluster defaults, and that one with `defaults` must set to behave alike.
+    pub fn inherited(&self, defaults: &Self) -> BTreeMap<String, String> {
+        let value = |settings: &Self, setting| settings.value(setting, Partitioner::default());
+        let with_default = ClusterSetting::ALL.iter();
+        let mut inherited = Vec::from_iter(with_default.filter_map(|row| row.topic_setting()));
+        inherited.retain(|setting| value(self, *setting) != value(defaults, *setting));
+        // An explicit retention would end the wait for groups.
+        if inherited.contains(&Setting::RetentionMs) && self.waits_for_groups() {
+            inherited.push(Setting::RetentionWait);
+        }
+        inherited.retain(|setting| !self.explicit.contains(*setting));
+        let entry = |setting: Setting| (setting.name().into(), value(self, setting));
+        inherited.into_iter().map(entry).collect()
+    }
+
     fn value(&self, setting: Setting, partitioner: Partitioner) -> String {
         match setting {
             Setting::Durability => self.durability.name().to_string(),

@@ -264,18 +264,22 @@ async fn withheld_partitions(
 
 /// Removes an empty group with its offsets, subscriptions and settings.
 pub(crate) async fn delete_group(
-    context: &RequestContext,
+    context: &mut RequestContext,
     group: &str,
+    query: &TenantQuery,
 ) -> Result<HttpResponse, Problem> {
+    context.service = context.service.viewing(query.tenant.as_deref())?;
     context.service.groups().delete(group).await?;
     Ok(HttpResponse::no_content())
 }
 
 /// Returns the group's explicit settings.
 pub(crate) async fn describe_group_settings(
-    context: &RequestContext,
+    context: &mut RequestContext,
     group: &str,
+    query: &TenantQuery,
 ) -> Result<HttpResponse, Problem> {
+    context.service = context.service.viewing(query.tenant.as_deref())?;
     Ok(group_settings_response(
         group,
         &context.service.group_settings().explicit(group)?,
@@ -286,13 +290,15 @@ pub(crate) async fn describe_group_settings(
 pub(crate) async fn change_group_settings(
     context: &mut RequestContext,
     group: &str,
+    query: &TenantQuery,
 ) -> Result<HttpResponse, Problem> {
     let body = context.read_json().await?;
+    context.service = context.service.viewing(query.tenant.as_deref())?;
     let values = Vec::from_iter(body.parse::<ChangeGroupSettingsRequest>()?.settings);
     context
         .service
         .group_settings()
         .alter(group, values, false, false)
         .await?;
-    describe_group_settings(context, group).await
+    describe_group_settings(context, group, query).await
 }

@@ -27,8 +27,8 @@ use corelog_net::operations::groups::subscribed_topics;
 use corelog_runtime::tenants::{collect_yielding, consume_budget, retain_yielding};
 use corelog_runtime::{sleep, spawn_local};
 
-use crate::service::routing::{IN_FLIGHT_REQUESTS_MAX, RETRY_DELAY, RETRY_TIMEOUT_MS, fan_out};
 use crate::service::Service;
+use crate::service::routing::{IN_FLIGHT_REQUESTS_MAX, RETRY_DELAY, RETRY_TIMEOUT_MS, fan_out};
 use crate::share::service::subscriptions::Subscribed;
 
 /// Maximum concurrent group deletions of one request.
@@ -163,7 +163,7 @@ impl Groups<'_> {
         let entry = match audited_as {
             Some(operation) if sent.is_ok() => Some(self.service.begin_audit(
                 operation,
-                format_args!("group {}/{group}", self.service.principal().tenant),
+                format_args!("group {}/{group}", self.service.viewed_tenant()),
             )),
             _ => None,
         };
@@ -361,7 +361,7 @@ impl Groups<'_> {
     /// Deletes a group without members or workers, with its offsets, subscriptions and settings.
     pub async fn delete(self, group: &str) -> Result<(), Rejection> {
         self.service.require_group(GroupAccess::Delete, group)?;
-        let tenant = self.service.principal().tenant_id;
+        let tenant = self.service.viewed_tenant_id();
         let has_metadata = self
             .service
             .shard
@@ -386,7 +386,7 @@ impl Groups<'_> {
             self.service
                 .propose(move |image, _| Ok(controller::remove_group(image, tenant, &group)))
         };
-        let resource = format!("group {}/{group}", self.service.principal().tenant);
+        let resource = format!("group {}/{group}", self.service.viewed_tenant());
         self.service
             .audited("delete_group_metadata", resource, remove())
             .await

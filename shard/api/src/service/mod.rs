@@ -58,7 +58,7 @@ pub struct Service {
     grant: Option<Rc<Grant>>,
     /// Set for the writes of a mirror to a group.
     pub(crate) fence: Option<Rc<MirrorFence>>,
-    /// The id and the name of another tenant whose topics and groups are described.
+    /// The id and the name of another tenant whose topics and groups are administered.
     viewed: Option<Rc<(TenantId, String)>>,
 }
 
@@ -100,7 +100,7 @@ impl Service {
         }
     }
 
-    /// The service for the same principal that lists the topics and describes the groups of `tenant`, by default its own.
+    /// The service for the same principal that administers the topics and groups of `tenant`, by default its own.
     /// Only operators and monitors may name another one. This grants no access, because requests still carry the principal.
     pub fn viewing(&self, tenant: Option<&str>) -> Result<Self, DetailedRejection> {
         let Some(name) = tenant.filter(|name| *name != self.principal.tenant) else {

@@ -199,6 +199,7 @@ impl Service {
                 self.check_control_lease(false)?;
                 self.authorize(Action::DescribeCluster)
             }
+            Access::Group(GroupAccess::Delete) if !is_own => self.authorize(Action::AlterTenants),
             _ if !is_own => Err(Rejection::GroupAuthorizationFailed),
             Access::Group(access) => require(access),
             Access::Offsets => require(GroupAccess::Describe),

@@ -10,11 +10,11 @@ use corelog_engine::catalog::Placement;
 use corelog_engine::controller::{TopicChange, TopicPlan, TopicRequest};
 use corelog_engine::health::ClusterView;
 use corelog_engine::ids::{LogId, Offset, PartitionId, PartitionIndex};
-use corelog_engine::metadata::settings::SettingDescription;
+use corelog_engine::metadata::settings::{Partitioner, TopicSettings};
 use corelog_engine::metadata::{Replica, Topic, Votes};
 use corelog_engine::operation::{DescribeReplicas, ToLeader};
 use corelog_engine::partition::query::{DescribeConflict, DescribeHotKeys};
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::{Action, TopicAccess};
 use corelog_net::http::partitioner::{add_latest_conflict, placement_view};
 use corelog_net::http::slots::slots_view;
@@ -43,8 +43,21 @@ const USAGE_PAGE_PARTITIONS: usize = 5_000;
 const PARTITION_ENTRIES: usize = 6;
 
 pub(crate) async fn create_topic(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+    Ok(create_topic_response(&create(context, false).await?))
+}
+
+pub(crate) async fn validate_topic(context: &mut RequestContext) -> Result<HttpResponse, Problem> {
+    create(context, true).await?;
+    Ok(HttpResponse::no_content())
+}
+
+async fn create(context: &mut RequestContext, validate_only: bool) -> Result<TopicInfo, Problem> {
     let body = context.read_json().await?;
     let requested: CreateTopicRequest = body.parse()?;
+    let (tenant, name) = match requested.name.split_once('/') {
+        Some((tenant, name)) if context.service.is_operator() => (Some(tenant), name),
+        _ => (None, requested.name.as_str()),
+    };
     let partitions = match requested.partitions.map(i32::try_from) {
         None => -1,
         Some(Ok(partitions)) => partitions,
@@ -57,18 +70,23 @@ pub(crate) async fn create_topic(context: &mut RequestContext) -> Result<HttpRes
     };
     let configs = requested.settings.into_iter();
     let request = TopicRequest {
-        name: requested.name.clone(),
+        name: name.to_owned(),
         partitions,
         replication_factor,
         configs: configs.map(|(key, value)| (key, Some(value))).collect(),
+        validate_only,
         ..TopicRequest::default()
     };
-    let plan = context.service.topics().create(request).await?;
-    Ok(create_topic_response(&info_from_plan(
-        context,
-        &requested.name,
-        &plan,
-    )))
+    let owner = context.service.viewing(tenant).map_err(|error| {
+        if error.rejection != Rejection::UnknownTenant {
+            return error;
+        }
+        let detail = format!("a topic name may contain / only after a tenant, and {error}");
+        DetailedRejection::new(Rejection::InvalidTopic, detail)
+    })?;
+    let plan = owner.topics().create(request).await?;
+    let name = owner.viewed_topic(name.to_owned());
+    Ok(info_from_plan(context, &name, &plan))
 }
 
 pub(crate) async fn change_topic(
@@ -311,7 +329,7 @@ fn info_from_plan(context: &RequestContext, name: &str, plan: &TopicPlan) -> Top
         id: plan.topic,
         partitions: plan.partitions,
         durability: plan.settings.durability,
-        settings: explicit_settings(context, name, plan.settings.describe(plan.partitioner)),
+        settings: explicit_settings(context, name, &plan.settings, plan.partitioner),
         tag: plan.tag(),
         slots: None,
         placement: None,
@@ -324,7 +342,7 @@ fn topic_info(context: &RequestContext, name: &str, topic: &Topic) -> TopicInfo 
         id: topic.id,
         partitions: topic.partition_count(),
         durability: topic.settings.durability,
-        settings: explicit_settings(context, name, topic.settings.describe(topic.partitioner)),
+        settings: explicit_settings(context, name, &topic.settings, topic.partitioner),
         tag: topic.tag(),
         slots: None,
         placement: None,
@@ -335,7 +353,8 @@ fn topic_info(context: &RequestContext, name: &str, topic: &Topic) -> TopicInfo 
 fn explicit_settings(
     context: &RequestContext,
     topic: &str,
-    settings: Vec<SettingDescription>,
+    settings: &TopicSettings,
+    partitioner: Partitioner,
 ) -> BTreeMap<String, String> {
     if !context
         .service
@@ -343,8 +362,5 @@ fn explicit_settings(
     {
         return BTreeMap::new();
     }
-    let overrides = settings.into_iter().filter(|setting| !setting.is_default);
-    overrides
-        .map(|setting| (setting.name.to_owned(), setting.value))
-        .collect()
+    settings.explicit_values(partitioner)
 }

@@ -177,7 +177,7 @@ impl Topics<'_> {
         if !is_refusal || check_topic_name(&name).is_err() {
             return;
         }
-        let tenant = self.service.principal().tenant_id;
+        let tenant = self.service.viewed_tenant_id();
         let recorded = self.service.shard.commit_metadata(move |image, _| {
             if image.is_topic_refused(tenant, &name) {
                 return Ok(Vec::new());
@@ -190,12 +190,12 @@ impl Topics<'_> {
         }
     }
 
-    /// Creates a topic in the principal's tenant. `request.tenant` is ignored.
+    /// Creates a topic in the [viewed](Service::viewing) tenant. `request.tenant` is ignored.
     pub async fn create(self, mut request: TopicRequest) -> TopicResult {
         self.service
             .authorize(Action::Topic(TopicAccess::Create, &request.name))?;
-        request.tenant.clone_from(&self.service.principal().tenant);
-        request.tenant_id = Some(self.service.principal().tenant_id);
+        request.tenant = self.service.viewed_tenant().to_owned();
+        request.tenant_id = Some(self.service.viewed_tenant_id());
         let resource = format!("topic {}/{}", request.tenant, request.name);
         let validate_only = request.validate_only;
         let wants_defaults = request.partitions == -1

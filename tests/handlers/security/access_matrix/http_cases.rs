@@ -24,6 +24,9 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
             Acls(&[("topic", "create")]),
             json!({ "name": "created-by-http" }),
         ),
+        "validate_topic" => (Acls(&[("topic", "create")]), json!({ "name": "validated" })),
+        "list_topic_definitions" => (Listing(("topic", "describe")), Null),
+        "list_group_definitions" => (Login, Null),
         "describe_topic" => (Acls(&[("topic", "describe")]), Null),
         "describe_topic_settings" => (Acls(&[("topic", "describe_configs")]), Null),
         "change_topic" => (
@@ -172,6 +175,12 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         ),
         "change_user" => (Admin, json!({ "password": password("another") })),
         "delete_user" => (Admin, Null),
+        "compare_password" => (Admin, json!({ "password": password("guessed") })),
+        "list_password_hashes" => (Operator, Null),
+        "restore_user" => (
+            Operator,
+            json!({ "name": "restored", "tenant": "shop", "role": "user", "password_hashes": [], "external_login": true }),
+        ),
         label => panic!("the route {label} has no case in the access matrix"),
     };
     let segments = route

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use corelog_api::groups::GroupDeletionPreview;
+use corelog_api::tenants::TenantQuery;
 use corelog_engine::ids::{Offset, PartitionId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::GroupState;
@@ -64,9 +65,11 @@ fn readers(logs: &ShareStatuses) -> impl Iterator<Item = (&PartitionId, &ShareSt
 
 /// Says what the deletion of the group would discard. It needs the same permission as the deletion.
 pub(crate) async fn preview_group_deletion(
-    context: &RequestContext,
+    context: &mut RequestContext,
     group: &str,
+    query: &TenantQuery,
 ) -> Result<HttpResponse, Problem> {
+    context.service = context.service.viewing(query.tenant.as_deref())?;
     let service = &context.service;
     service.require_group(GroupAccess::Delete, group)?;
     let description = service.groups().describe(group).await?;

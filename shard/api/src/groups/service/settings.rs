@@ -73,14 +73,14 @@ impl GroupSettings<'_> {
     pub(crate) fn with_config<T>(self, group: &str, read: impl FnOnce(&GroupConfig) -> T) -> T {
         self.service
             .shard
-            .image(|image| read(image.group_config(self.service.principal().tenant_id, group)))
+            .image(|image| read(image.group_config(self.service.viewed_tenant_id(), group)))
     }
 
     /// The groups that have settings which the principal may see.
     pub async fn configured_groups(self) -> Vec<String> {
         let mut groups: Vec<String> = self.service.shard.image(|image| {
             image
-                .configured_groups(self.service.principal().tenant_id)
+                .configured_groups(self.service.viewed_tenant_id())
                 .cloned()
                 .collect()
         });
@@ -103,7 +103,7 @@ impl GroupSettings<'_> {
         self.service
             .require_group(GroupAccess::AlterConfigs, group)?;
         let change = GroupConfigChange {
-            tenant: self.service.principal().tenant_id,
+            tenant: self.service.viewed_tenant_id(),
             group: group.to_owned(),
             replaces,
             values,
@@ -128,7 +128,7 @@ impl GroupSettings<'_> {
             .service
             .shard
             .image(|image| controller::change_group_config(image, change.clone()))?;
-        let mut resource = format!("group {}/{group:.256}", self.service.principal().tenant);
+        let mut resource = format!("group {}/{group:.256}", self.service.viewed_tenant());
         if replaces {
             resource += ", all settings replaced";
         }
@@ -141,6 +141,12 @@ impl GroupSettings<'_> {
         }
         // The broker later copies messages to this topic without a principal.
         for topic in dead_letter_topics {
+            // An operator may not access another tenant's records, but this moves none out of that tenant.
+            if change.tenant != self.service.principal().tenant_id {
+                let name = self.service.viewed_topic(topic.to_owned());
+                self.service.topics().read(&name, |_| ())?;
+                continue;
+            }
             self.service
                 .topics()
                 .read_for(TopicAccess::Write, topic, |_| ())?;

@@ -11,6 +11,7 @@ pub(super) use crate::cluster::http::health::*;
 pub(super) use crate::cluster::http::performance::*;
 pub(super) use crate::cluster::http::*;
 pub(super) use crate::dead_letters::http::*;
+pub(super) use crate::definitions::http::*;
 pub(super) use crate::fetch::http::messages::*;
 pub(super) use crate::fetch::http::search::*;
 pub(super) use crate::fetch::http::*;
