@@ -80,6 +80,10 @@ enum Command {
     /// Mirror topics to a cluster in another region, and switch between the two.
     #[command(subcommand)]
     Mirror(command::mirror::MirrorCommand),
+    /// Write tenants, users, ACLs, quotas, topics and settings as a file.
+    Export(command::declarations::ExportArguments),
+    /// Make the cluster match such files, after showing the plan.
+    Apply(command::declarations::ApplyArguments),
     /// Prepare and verify a move from Apache Kafka.
     #[command(subcommand)]
     Migrate(command::migrate::MigrateCommand),
@@ -168,6 +172,8 @@ fn run(command: Command, output: &Output) -> Result<(), Failure> {
         Command::Cluster(command) => command::cluster::run(&command, output),
         Command::Store(command) => command::store::run(&command, output),
         Command::Mirror(command) => command::mirror::run(&command, output),
+        Command::Export(arguments) => command::declarations::export(&arguments, output),
+        Command::Apply(arguments) => command::declarations::apply(&arguments, output),
         Command::Migrate(command) => command::migrate::run(&command, output),
         Command::Tenant(command) => command::tenant::run(&command, output),
         Command::User(command) => command::user::run(&command, output),

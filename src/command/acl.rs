@@ -24,7 +24,13 @@ use crate::table::{Table, cell};
 #[derive(Debug, Subcommand)]
 pub enum AclCommand {
     /// Create an ACL for each combination of user, operation and resource.
-    Create(AclArguments),
+    Create {
+        /// Has no effect, because an ACL that exists is never an error.
+        #[arg(long)]
+        if_not_exists: bool,
+        #[command(flatten)]
+        arguments: AclArguments,
+    },
     /// List the ACLs that match the flags.
     #[command(visible_alias = "ls")]
     List(AclArguments),
@@ -249,16 +255,16 @@ fn each_or_none<T>(items: &[T]) -> impl Iterator<Item = Option<&T>> {
 pub fn run(command: &AclCommand, output: &Output) -> Result<(), Failure> {
     use AclCommand::{Create, Delete, List};
 
-    let (Create(arguments) | List(arguments) | Delete(arguments)) = command;
+    let (Create { arguments, .. } | List(arguments) | Delete(arguments)) = command;
     let no_user = arguments.user.is_empty();
     let no_resource = arguments.resources().is_empty();
     match command {
-        Create(_) if no_user || no_resource || arguments.operation.is_empty() => {
+        Create { .. } if no_user || no_resource || arguments.operation.is_empty() => {
             return Err(Failure::usage(
                 "pass --user, --operation and a resource such as --topic or --group",
             ));
         }
-        Create(_) => arguments.check_topics()?,
+        Create { .. } => arguments.check_topics()?,
         Delete(_) if no_user && no_resource => {
             return Err(Failure::usage(
                 "pass --user or a resource such as --topic or --group",
@@ -269,7 +275,7 @@ pub fn run(command: &AclCommand, output: &Output) -> Result<(), Failure> {
     let brokers = arguments.connection.discover()?;
     let tenant = arguments.tenant(&brokers)?;
     match command {
-        Create(_) => {
+        Create { .. } => {
             let request = CreateAclsRequest {
                 acls: arguments.new_acls(),
             };

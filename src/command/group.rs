@@ -37,9 +37,9 @@ pub enum GroupCommand {
     #[command(visible_alias = "rm")]
     Delete(DeleteArguments),
     /// Stop leasing messages to the workers of a share group.
-    Pause(GroupArguments),
+    Pause(TenantGroup),
     /// Resume a paused share group.
-    Resume(GroupArguments),
+    Resume(TenantGroup),
     /// List the keys or partitions of share groups that wait for a failed message.
     Paused(SubscriptionFilter),
     /// Make the waiting retries of a share group due now, or only those of a topic or a key. Dead letters need `dlq redrive`.
@@ -89,7 +89,17 @@ pub struct DeleteArguments {
     #[command(flatten)]
     confirmation: Confirmation,
     #[command(flatten)]
-    target: GroupArguments,
+    target: TenantGroup,
+}
+
+/// A group that an operator can change in any tenant.
+#[derive(Args, Debug)]
+pub struct TenantGroup {
+    /// Group id.
+    #[arg(value_parser = crate::units::parse_id)]
+    group: String,
+    #[command(flatten)]
+    owner: TenantConnection,
 }
 
 /// A group and its cluster.
@@ -204,13 +214,16 @@ fn reset_target(to: StartAt) -> Result<ResetTarget, Failure> {
 }
 
 fn delete(arguments: &DeleteArguments, output: &Output) -> Result<(), Failure> {
-    let brokers = arguments.target.connection.discover()?;
-    let group = &arguments.target.group;
+    let TenantGroup { group, owner } = &arguments.target;
+    let (brokers, tenant) = (owner.connection.discover()?, owner.tenant.as_deref());
     arguments.confirmation.ask(|| {
-        let preview = brokers.call(&operations::preview_group_deletion(group))?;
+        let preview = brokers.call(&in_tenant(
+            operations::preview_group_deletion(group),
+            tenant,
+        ))?;
         Ok(preview.warning)
     })?;
-    brokers.call(&operations::delete_group(group))?;
+    brokers.call(&in_tenant(operations::delete_group(group), tenant))?;
     output.result(&json!({ "group": group, "status": "deleted" }), |_| {
         format!("deleted group {}", escape(group))
     })

@@ -1,6 +1,6 @@
 //! `migrate check|verify`: compares a cluster with the one that replaces it (`docs/migration.md`).
 //!
-//! Both commands use only the Kafka protocol, so either cluster may be Apache Kafka or corelog.
+//! Both commands compare over the Kafka protocol, so either cluster may be Apache Kafka or corelog.
 //!
 //! Invariants:
 //! 1. Nothing is written to the source, and only `check --create` writes to the target.
@@ -9,13 +9,16 @@
 mod access;
 mod commands;
 mod defaults;
+mod export;
 mod groups;
+mod mirror_maker;
 mod records;
 mod topics;
 mod unseen;
 mod verify;
 
 use std::fmt::Display;
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use corelog_client::tokio::Client;
@@ -23,6 +26,9 @@ use corelog_mirror::Selection;
 use serde::Serialize;
 
 use self::commands::Commands;
+use self::export::Export;
+use self::mirror_maker::MirrorMaker;
+use super::declarations::model::Item;
 use super::{Bootstrap, mirror};
 use crate::failure::Failure;
 use crate::output::Output;
@@ -37,12 +43,25 @@ pub enum MigrateCommand {
     Check {
         #[command(flatten)]
         scope: Scope,
-        /// Create the missing topics and ACLs. Existing ones are not changed.
-        #[arg(long)]
-        create: bool,
+        #[command(flatten)]
+        preparation: Preparation,
     },
     /// Compare the settings, records and group offsets, and say whether it is safe to switch.
     Verify(Scope),
+}
+
+/// What `check` does besides the comparison.
+#[derive(Args, Debug)]
+pub struct Preparation {
+    /// Create the missing topics and ACLs. Existing ones are not changed.
+    #[arg(long)]
+    create: bool,
+    /// Write the topics and ACLs as a file for `corelog apply`.
+    #[arg(long, value_name = "FILE")]
+    write_declarations: Option<PathBuf>,
+    /// Write the configuration of MirrorMaker 2 for this copy, with the credentials of both profiles.
+    #[arg(long, value_name = "FILE")]
+    write_mirror_maker: Option<PathBuf>,
 }
 
 /// Both clusters, and what to compare.
@@ -115,14 +134,29 @@ impl Migration {
         })
     }
 
-    async fn check(&mut self, create: bool) -> Result<String, Failure> {
+    async fn check(&mut self, preparation: &Preparation) -> Result<String, Failure> {
         let topics = self.select_topics().await?;
-        for topic in &topics {
-            let checked = topics::check(self, topic, create).await;
-            self.report.require(&format!("topic {topic}"), checked);
+        let mut export = Export::default();
+        let mut mirror_maker = MirrorMaker::new();
+        for name in &topics {
+            let checked = topics::check(self, name, &mut export).await;
+            if let Some(topic) = self.report.require(&format!("topic {name}"), checked) {
+                mirror_maker.add_topic(self, name, &topic);
+            }
         }
-        let checked = access::check_acls(self, create).await;
+        let checked = access::check_acls(self, &mut export).await;
         let principals = self.report.require("ACLs", checked).unwrap_or_default();
+        if let Some(path) = &preparation.write_declarations {
+            let written = export.write(self, path).await;
+            self.report.require("declarations", written);
+        }
+        if preparation.create {
+            self.create(&export).await;
+        } else {
+            export.report_missing(&mut self.report);
+        }
+        let written = mirror_maker.finish(self, preparation.write_mirror_maker.as_deref());
+        self.report.require("MirrorMaker", written);
         let checked = access::check_users(self, principals).await;
         self.report.require("users", checked);
         let checked = access::check_quotas(self).await;
@@ -134,6 +168,20 @@ impl Migration {
             "the target is ready for the copy of {}",
             counted(topics.len(), "topic")
         ))
+    }
+
+    /// Creates what is missing, and compares the new topics.
+    async fn create(&mut self, export: &Export) {
+        let created = export.create_missing(self).await;
+        if self.report.require("--create", created).is_none() {
+            return;
+        }
+        for (item, _) in &export.missing {
+            if let Item::Topic(name) = item {
+                let compared = topics::compare_new(self, name).await;
+                self.report.require(&format!("topic {name}"), compared);
+            }
+        }
     }
 
     /// The selected topics of the source. Fails if an argument selects none, which may be a typing error.
@@ -229,9 +277,10 @@ pub fn run(command: &MigrateCommand, output: &Output) -> Result<(), Failure> {
     runtime()?.block_on(async {
         let mut migration = Migration::connect(scope).await?;
         let (success, refusal) = match command {
-            MigrateCommand::Check { create, .. } => {
-                (migration.check(*create).await?, "the target is not ready")
-            }
+            MigrateCommand::Check { preparation, .. } => (
+                migration.check(preparation).await?,
+                "the target is not ready",
+            ),
             MigrateCommand::Verify(_) => (
                 verify::run(&mut migration, output).await?,
                 "it is not safe to switch",

@@ -7,6 +7,7 @@ use corelog_cli::named_profiles::{self, parse_name};
 use serde::Serialize;
 use serde_json::json;
 
+use super::creation::IfNotExists;
 use super::http_client::ConnectionArguments;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -21,6 +22,8 @@ pub enum ProfileCommand {
         /// Profile name.
         #[arg(value_parser = parse_name)]
         name: String,
+        #[command(flatten)]
+        existing: IfNotExists,
         #[command(flatten)]
         connection: Box<ConnectionArguments>,
     },
@@ -55,7 +58,16 @@ struct Listed {
 /// Runs the command.
 pub fn run(command: &ProfileCommand, output: &Output) -> Result<(), Failure> {
     match command {
-        ProfileCommand::Create { name, connection } => {
+        ProfileCommand::Create {
+            name,
+            existing,
+            connection,
+        } => {
+            if existing.if_not_exists && named_profiles::names()?.contains(name) {
+                return output.result(&json!({ "name": name, "status": "exists" }), |_| {
+                    format!("profile {name} already exists")
+                });
+            }
             let profile = connection.profile()?;
             let brokers = profile.describe();
             let file = profile.save_as(name)?.display().to_string();

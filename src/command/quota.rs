@@ -168,7 +168,8 @@ impl<T: Args> UnsetArguments<T> {
     }
 }
 
-fn parse_whole_count(text: &str) -> Result<u64, String> {
+/// Parses a count such as `500` or `20k`.
+pub fn parse_whole_count(text: &str) -> Result<u64, String> {
     match parse_count(text)? {
         // A product such as 1.1 * 1000 is not exact.
         count if count >= 0.0 && (count - count.round()).abs() < 1e-6 => Ok(count.round() as u64),
@@ -176,7 +177,8 @@ fn parse_whole_count(text: &str) -> Result<u64, String> {
     }
 }
 
-fn parse_name(text: &str) -> Result<String, String> {
+/// Parses the name of a quota, with underscores or hyphens.
+pub fn parse_name(text: &str) -> Result<String, String> {
     let names: Vec<String> = Limits::default().by_name().keys().cloned().collect();
     Some(text.replace('-', "_"))
         .filter(|name| names.contains(name))

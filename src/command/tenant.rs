@@ -7,6 +7,7 @@ use corelog_api::tenants::{
 use corelog_api::{Field, Operation, Verbatim, operations};
 use serde_json::json;
 
+use super::creation::IfNotExists;
 use super::http_client::ConnectionArguments;
 use super::quota::usage_table;
 use crate::failure::Failure;
@@ -18,7 +19,12 @@ use crate::units::one_of;
 #[derive(Debug, Subcommand)]
 pub enum TenantCommand {
     /// Create a tenant.
-    Create(ChangeArguments),
+    Create {
+        #[command(flatten)]
+        existing: IfNotExists,
+        #[command(flatten)]
+        arguments: ChangeArguments,
+    },
     /// List the tenants.
     #[command(visible_alias = "ls")]
     List(ConnectionArguments),
@@ -96,7 +102,7 @@ impl DescribeArguments {
     }
 }
 
-/// The connection flags of a command that can show the topics or groups of another tenant.
+/// The connection flags of a command that can address the topics or groups of another tenant.
 #[derive(Args, Debug)]
 pub struct TenantConnection {
     /// Defaults to your own tenant. Operators and monitors can name any.
@@ -132,7 +138,10 @@ pub fn run(command: &TenantCommand, output: &Output) -> Result<(), Failure> {
                 )
             });
         }
-        TenantCommand::Create(arguments) => {
+        TenantCommand::Create {
+            existing,
+            arguments,
+        } => {
             let NameArguments { tenant, connection } = &arguments.name;
             let request = CreateTenantRequest {
                 name: tenant.clone(),
@@ -141,9 +150,14 @@ pub fn run(command: &TenantCommand, output: &Output) -> Result<(), Failure> {
                 pool: arguments.pool.clone(),
                 ..CreateTenantRequest::default()
             };
-            connection
+            let created = connection
                 .discover()?
-                .call(&operations::create_tenant(&request))?;
+                .call(&operations::create_tenant(&request));
+            if existing.tolerate(created)?.is_none() {
+                return output.result(&json!({ "tenant": tenant, "status": "exists" }), |_| {
+                    format!("tenant {tenant} already exists")
+                });
+            }
             (tenant, "created")
         }
         TenantCommand::Alter(arguments) => {

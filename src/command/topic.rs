@@ -7,12 +7,12 @@ use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use corelog_api::operations;
 use corelog_api::topics::{CreateTopicRequest, PreviewDeletionRequest};
-use serde::Serialize;
-use serde_json::json;
+use serde_json::{Value, json};
 
 pub use self::changes::changed_settings;
 use self::changes::{AlterArguments, DeleteRecordsArguments, alter, delete_records, describe_loss};
 use super::confirmation::Confirmation;
+use super::creation::IfNotExists;
 use super::http_client::{ConnectionArguments, items};
 use super::tenant::{TenantConnection, in_tenant};
 use super::{consume, publish};
@@ -47,7 +47,7 @@ pub enum TopicCommand {
 /// Arguments of `create`.
 #[derive(Args, Debug)]
 pub struct CreateArguments {
-    /// Topic names.
+    /// Topic names. An operator can name another tenant's topic as TENANT/TOPIC.
     #[arg(required = true, value_name = "TOPIC")]
     topics: Vec<String>,
     /// Number of partitions. The default, -1, uses the broker's setting.
@@ -59,6 +59,8 @@ pub struct CreateArguments {
     /// Topic setting by its Kafka name, such as retention.ms=7d. May be repeated.
     #[arg(short, long = "config", value_name = "NAME=VALUE", value_parser = parse_setting)]
     configs: Vec<(String, String)>,
+    #[command(flatten)]
+    existing: IfNotExists,
     #[command(flatten)]
     connection: ConnectionArguments,
 }
@@ -121,25 +123,30 @@ fn create(arguments: &CreateArguments, output: &Output) -> Result<(), Failure> {
     let brokers = arguments.connection.discover()?;
     for_each_topic(&arguments.topics, "create", output, |name| {
         request.name = name.to_owned();
-        Ok(brokers.call(&operations::create_topic(&request).verbatim())?)
+        let created = brokers.call(&operations::create_topic(&request).verbatim());
+        Ok(match arguments.existing.tolerate(created)? {
+            Some(topic) => (json!(topic), format!("created topic {name}")),
+            None => (
+                json!({ "name": name, "status": "exists" }),
+                format!("topic {name} already exists"),
+            ),
+        })
     })
 }
 
-/// Applies `change` to every topic, also after a failure, and prints the results. `verb` is `create` or `delete`.
-fn for_each_topic<T: Serialize>(
+/// Applies `change` to every topic, also after a failure, and prints the results, which are JSON and text. `verb` is `create` or `delete`.
+fn for_each_topic(
     topics: &[String],
     verb: &str,
     output: &Output,
-    mut change: impl FnMut(&str) -> Result<T, Failure>,
+    mut change: impl FnMut(&str) -> Result<(Value, String), Failure>,
 ) -> Result<(), Failure> {
     let mut errors = Vec::new();
     // A closed pipe must not prevent the change of the remaining topics.
     let mut printed = Ok(());
     for name in topics {
         match change(name) {
-            Ok(result) => {
-                printed = printed.and(output.result(&result, |_| format!("{verb}d topic {name}")));
-            }
+            Ok((result, text)) => printed = printed.and(output.result(&result, |_| text)),
             Err(Failure { message, .. }) => {
                 errors.push(format!("failed to {verb} topic {name}: {message}"));
             }
@@ -180,6 +187,7 @@ fn delete(arguments: &DeleteArguments, output: &Output) -> Result<(), Failure> {
         let loss = || describe_loss(&brokers, topic, &everything);
         arguments.confirmation.ask(loss)?;
         brokers.call(&operations::delete_topic(topic))?;
-        Ok(json!({ "topic": topic, "status": "deleted" }))
+        let result = json!({ "topic": topic, "status": "deleted" });
+        Ok((result, format!("deleted topic {topic}")))
     })
 }

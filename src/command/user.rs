@@ -8,8 +8,10 @@ use corelog_api::users::{
 };
 use corelog_api::{Field, Verbatim, operations};
 use corelog_cli::shell;
+use corelog_client::admin::AdminError;
 use serde_json::json;
 
+use super::creation::IfNotExists;
 use super::http_client::ConnectionArguments;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -41,6 +43,8 @@ pub struct CreateArguments {
     /// The user's tenant. Defaults to your own.
     #[arg(long)]
     tenant: Option<String>,
+    #[command(flatten)]
+    existing: IfNotExists,
     #[command(flatten)]
     change: ChangeArguments,
 }
@@ -240,11 +244,39 @@ pub fn run(command: &UserCommand, output: &Output) -> Result<(), Failure> {
     }
 }
 
-fn create(
-    CreateArguments { tenant, change }: &CreateArguments,
-    output: &Output,
-) -> Result<(), Failure> {
+/// Prints the user if it exists in the requested tenant, and returns whether it does.
+fn print_existing(arguments: &CreateArguments, output: &Output) -> Result<bool, Failure> {
+    let NameArguments { user, connection } = &arguments.change.name;
+    let brokers = connection.discover()?;
+    let User { tenant, role, .. } = match brokers.call(&operations::describe_user(user)) {
+        Err(AdminError::Rejected(problem)) if problem.kind == "unknown_user" => return Ok(false),
+        found => found?,
+    };
+    let requested = match &arguments.tenant {
+        Some(requested) => requested.clone(),
+        None => brokers.call(&operations::whoami())?.tenant,
+    };
+    if tenant != requested {
+        return Ok(false);
+    }
+    let result = json!({ "user": user, "tenant": tenant, "role": role, "status": "exists" });
+    output.result(&result, |_| {
+        format!("{role} {user} already exists in tenant {tenant}")
+    })?;
+    Ok(true)
+}
+
+fn create(arguments: &CreateArguments, output: &Output) -> Result<(), Failure> {
+    let CreateArguments {
+        tenant,
+        existing,
+        change,
+    } = arguments;
     let NameArguments { user, connection } = &change.name;
+    // The first run may have written the profile, which the next check would refuse.
+    if existing.if_not_exists && print_existing(arguments, output)? {
+        return Ok(());
+    }
     if let Some(path) = change.write_profile.as_ref().filter(|path| path.exists()) {
         return Err(Failure::usage(format!(
             "{} already exists; remove it or choose another file",
@@ -264,9 +296,14 @@ fn create(
         role: change.role(),
         password,
     };
-    let User { tenant, role, .. } = connection
+    let created = connection
         .discover()?
-        .call(&operations::create_user(&request))?;
+        .call(&operations::create_user(&request));
+    // Another run may have created the user meanwhile.
+    if created.is_err() && existing.if_not_exists && print_existing(arguments, output)? {
+        return Ok(());
+    }
+    let User { tenant, role, .. } = created?;
     profile.map(PrivateFile::commit).transpose()?;
 
     let result = json!({ "user": user, "tenant": tenant, "role": role, "status": "created" });

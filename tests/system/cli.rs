@@ -531,6 +531,56 @@ fn migrate_names_the_different_defaults_and_what_it_has_not_compared() {
 }
 
 #[test]
+fn migrate_creates_by_an_apply_and_configures_mirror_maker() {
+    let [source, target] = [(); 2].map(|()| Shell::start());
+    source.run(
+        "topic create orders.replica __audit -p 2 -c retention.ms=7d",
+        "",
+    );
+    source.run(
+        "acl create --tenant default --user bob --operation read --topic orders.replica",
+        "",
+    );
+    let scratch = Scratch::new("migrate").unwrap();
+    let [declarations, properties] = ["kafka.toml", "mm2.properties"]
+        .map(|name| scratch.path().join(name).display().to_string());
+    let [from, to] = [&source, &target].map(|shell| shell.broker.kafka_address());
+    let check = format!("migrate check --source {from} --target {to} --json");
+
+    let refused = source.try_run(&format!("{check} --write-declarations {declarations}"), "");
+    let findings = String::from_utf8(refused.stdout).unwrap();
+    assert!(
+        !refused.status.success() && findings.contains("no setting makes it copy"),
+        "{findings}"
+    );
+    let plan = target.run(&format!("apply {declarations} --dry-run"), "");
+    assert!(
+        plan.contains("create topic default/orders.replica") && plan.contains("create ACL"),
+        "{plan}"
+    );
+
+    let flags = format!("--exclude __audit --create --write-mirror-maker {properties}");
+    assert!(
+        source
+            .run(&format!("{check} {flags}"), "")
+            .contains("created with 2 partitions")
+    );
+    let plan = target.run(&format!("apply {declarations} --dry-run --json"), "");
+    assert!(
+        plan.lines().count() == 1 && plan.contains("__audit"),
+        "{plan}"
+    );
+    let properties = std::fs::read_to_string(properties).unwrap();
+    for line in [
+        "old->new.topics.exclude = __audit\n",
+        "new.producer.max.request.size = ",
+        "\nreplication.factor = 1\n",
+    ] {
+        assert!(properties.contains(line), "{properties}");
+    }
+}
+
+#[test]
 fn stored_data_is_closed_to_other_users() {
     let store = Scratch::new("store").unwrap();
     let options = Options {

@@ -13,10 +13,11 @@ use corelog_client::admin::{AdminClient, AdminError};
 use serde_json::json;
 
 use super::describe::describe;
-use super::{GroupArguments, SubscriptionFilter};
+use super::{SubscriptionFilter, TenantGroup};
 use crate::command::confirmation::Confirmation;
 use crate::command::dlq::parse_time;
 use crate::command::http_client::{ConnectionArguments, flatten_pages, items};
+use crate::command::tenant::{TenantConnection, in_tenant};
 use crate::command::topic::changed_settings;
 use crate::escape::escape;
 use crate::failure::Failure;
@@ -117,7 +118,7 @@ pub struct SettingsArguments {
     #[arg(long = "delete-config", alias = "unset", value_name = "NAME")]
     delete_configs: Vec<String>,
     #[command(flatten)]
-    connection: ConnectionArguments,
+    owner: TenantConnection,
 }
 
 /// Lists the keys and partitions that wait for a failed or delayed message.
@@ -410,14 +411,13 @@ fn skip_pages(
 
 /// Pauses or resumes a share group.
 pub fn set_paused(
-    arguments: &GroupArguments,
+    TenantGroup { group, owner }: &TenantGroup,
     is_paused: bool,
     output: &Output,
 ) -> Result<(), Failure> {
-    let group = &arguments.group;
-    let brokers = arguments.connection.discover()?;
+    let (brokers, tenant) = (owner.connection.discover()?, owner.tenant.as_deref());
     // The setting is accepted for any name, so a misspelled one would appear to be paused or resumed.
-    let described = describe(&brokers, None, group)?;
+    let described = describe(&brokers, tenant, group)?;
     if is_paused && described.group_type != GroupType::Share {
         return Err(Failure::new(format!(
             "group {} is not a share group; to pause it, stop its consumers",
@@ -429,10 +429,9 @@ pub fn set_paused(
         is_paused.then(|| "true".to_owned()),
     )]
     .into();
-    brokers.call(&operations::change_group_settings(
-        group,
-        &ChangeGroupSettingsRequest { settings },
-    ))?;
+    let request = ChangeGroupSettingsRequest { settings };
+    let operation = operations::change_group_settings(group, &request);
+    brokers.call(&in_tenant(operation, tenant))?;
     let status = if is_paused { "paused" } else { "resumed" };
     output.result(&json!({ "group": group, "status": status }), |_| {
         format!("{status} group {}", escape(group))
@@ -448,10 +447,9 @@ pub fn settings(arguments: &SettingsArguments, output: &Output) -> Result<(), Fa
     } else {
         operations::change_group_settings(group, &ChangeGroupSettingsRequest { settings })
     };
-    let response = arguments
-        .connection
-        .discover()?
-        .call(&operation.verbatim())?;
+    let TenantConnection { tenant, connection } = &arguments.owner;
+    let operation = in_tenant(operation, tenant.as_deref());
+    let response = connection.discover()?.call(&operation.verbatim())?;
     output.result(&response, |response| {
         if response.settings.is_empty() {
             let group = escape(group);

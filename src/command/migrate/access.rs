@@ -1,24 +1,25 @@
-//! Compares ACLs, users and quotas, and creates ACLs.
+//! Compares ACLs, users and quotas, and exports ACLs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_client::tokio::Client;
 use corelog_client::transport::ClientError;
 use corelog_client::wire::{
-    AclCreation, AlterClientQuotasRequest, CreateAclsRequest, DescribeAclsRequest,
-    DescribeClientQuotasRequest, ErrorCode, QuotaAlteration, QuotaEntity, QuotaOperation,
+    AclCreation, AlterClientQuotasRequest, DescribeAclsRequest, DescribeClientQuotasRequest,
+    ErrorCode, QuotaAlteration, QuotaEntity, QuotaOperation,
 };
+use corelog_engine::tenant::Permission;
 use corelog_net::kafka::acls::creation;
 
+use super::export::Export;
 use super::{Level, Migration};
+use crate::command::declarations::model::{Entry, Item};
 use crate::failure::Failure;
 
 /// The code that matches every value of a field in an ACL filter.
 const ANY: i8 = 1;
 const PERMISSION_DENY: i8 = 2;
 const RESOURCE_CLUSTER: i8 = 4;
-/// The most ACLs in one request.
-const CREATIONS_MAX: usize = 500;
 
 /// Returns all ACLs, or `None` if the cluster has no authorizer. Requires Describe on the cluster.
 pub async fn read_acls(client: &mut Client) -> Result<Option<Vec<AclCreation>>, ClientError> {
@@ -51,11 +52,11 @@ pub async fn read_acls(client: &mut Client) -> Result<Option<Vec<AclCreation>>, 
     Ok(Some(acls.collect()))
 }
 
-/// Compares the ACLs, and returns the users that those of the source name. CreateAcls cannot only validate, so this calls
+/// Compares and exports the ACLs, and returns the users that those of the source name. CreateAcls cannot only validate, so this calls
 /// the broker's validation.
 pub async fn check_acls(
     migration: &mut Migration,
-    create: bool,
+    export: &mut Export,
 ) -> Result<BTreeSet<String>, Failure> {
     let report = &mut migration.report;
     let mut users = BTreeSet::new();
@@ -89,8 +90,10 @@ pub async fn check_acls(
             report.add(Level::Warning, &subject, detail);
         }
         users.insert(acl.user.clone());
-        if !unmatched.remove(&acl) {
-            missing.push((entry, acl.to_string()));
+        if unmatched.remove(&acl) {
+            export.present.push((Item::Acl(acl), Entry::default()));
+        } else {
+            missing.push(acl);
         }
     }
     for acl in unmatched {
@@ -98,50 +101,18 @@ pub async fn check_acls(
         report.add(Level::Warning, &format!("ACL User:{}", acl.user), detail);
     }
     users.remove("*");
-    // An ACL that allows could grant more than in the source while one that denies is missing.
-    let (denials, grants): (Vec<_>, Vec<_>) = missing
-        .into_iter()
-        .partition(|(entry, _)| entry.permission_type == PERMISSION_DENY);
-    for (acls, are_grants) in [(denials, false), (grants, true)] {
-        for chunk in acls.chunks(CREATIONS_MAX) {
-            let outcomes = if are_grants && lacks_denial {
-                vec![Err("it is not created while a denial is refused".to_owned()); chunk.len()]
-            } else if create {
-                let creations = chunk.iter().map(|(entry, _)| entry.clone());
-                create_acls(&mut migration.target.client, creations.collect()).await?
-            } else {
-                vec![Err("--create creates it".to_owned()); chunk.len()]
-            };
-            for ((entry, acl), outcome) in chunk.iter().zip(outcomes) {
-                let subject = format!("ACL {}", entry.principal);
-                match outcome {
-                    Ok(()) => report.add(Level::Info, &subject, format!("created {acl}")),
-                    Err(reason) => {
-                        lacks_denial |= create && !are_grants;
-                        let detail = format!("{acl} is missing in the target; {reason}");
-                        report.add(Level::Error, &subject, detail);
-                    }
-                }
-            }
+    for acl in missing {
+        // An ACL that allows could grant more than in the source while one that denies is missing.
+        if lacks_denial && acl.permission == Permission::Allow {
+            let detail = format!(
+                "{acl} is missing in the target; it is not created while a denial is refused"
+            );
+            report.add(Level::Error, &format!("ACL User:{}", acl.user), detail);
+        } else {
+            export.missing.push((Item::Acl(acl), Entry::default()));
         }
     }
     Ok(users)
-}
-
-/// Returns the outcome for each ACL.
-async fn create_acls(
-    client: &mut Client,
-    creations: Vec<AclCreation>,
-) -> Result<Vec<Result<(), String>>, Failure> {
-    let request = CreateAclsRequest { creations };
-    let response = client.call(&request).await?;
-    let outcomes = (0..request.creations.len()).map(|index| {
-        let result = response.results.get(index);
-        let outcome = result.map(|result| (result.error_code, &result.error_message));
-        ClientError::check_outcome(|| "creating it".into(), outcome)
-            .map_err(|error| error.to_string())
-    });
-    Ok(outcomes.collect())
 }
 
 /// Reports the users that have a password in the source or are among `users`, and have no password in the target.

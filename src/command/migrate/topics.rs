@@ -1,6 +1,7 @@
-//! Compares and creates topics. The target decides which settings it accepts, in a validate-only CreateTopics request.
+//! Compares and exports topics. The target decides which settings it accepts, in a validate-only CreateTopics request.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use corelog_cli::shell;
 use corelog_client::core::Metadata;
@@ -12,7 +13,9 @@ use corelog_client::wire::{
 };
 use corelog_mirror::Selection;
 
+use super::export::Export;
 use super::{Level, Migration};
+use crate::command::declarations::model::{Entry, Handling, Item, PARTITIONS};
 use crate::failure::Failure;
 use crate::units::counted;
 
@@ -21,6 +24,8 @@ const SOURCE_DEFAULT: i8 = 5;
 /// The `config_source` of a value that was set on the topic.
 const SOURCE_TOPIC: i8 = 1;
 const VALIDATION_TIMEOUT_MS: i32 = 30_000;
+/// How long a broker may take to learn of a topic that another has created.
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The types of config resources, with their codes.
 #[derive(Clone, Copy)]
@@ -162,6 +167,19 @@ impl Topic {
         setting.is_some_and(|setting| setting.value.split(',').any(|item| item.trim() == value))
     }
 
+    /// The value of a numeric setting.
+    pub fn number(&self, name: &str) -> Option<u64> {
+        self.settings.get(name)?.value.parse().ok()
+    }
+
+    /// The declaration of a topic with as many partitions and these settings.
+    fn declare<'a>(&self, settings: impl Iterator<Item = (&'a String, &'a String)>) -> Entry {
+        let mut entry = Entry::default();
+        entry.set(PARTITIONS, self.partitions, Handling::Managed);
+        settings.for_each(|(name, value)| entry.set(name, value, Handling::Managed));
+        entry
+    }
+
     /// Whether the broker replaces the timestamps of the producers.
     pub fn has_append_time(&self) -> bool {
         self.has("message.timestamp.type", "LogAppendTime")
@@ -209,10 +227,32 @@ pub async fn compare(migration: &mut Migration, name: &str) -> Result<(Topic, To
     Ok((source, target))
 }
 
+/// Like [`compare`], for a topic that has just been created.
+pub async fn compare_new(migration: &mut Migration, name: &str) -> Result<(), Failure> {
+    let deadline = Instant::now() + PROPAGATION_TIMEOUT;
+    while migration.target.client.topic(name).await.is_err() && Instant::now() < deadline {
+        tokio::time::sleep(PROPAGATION_TIMEOUT / 100).await;
+    }
+    compare(migration, name).await.map(drop)
+}
+
 /// Compares a topic, or else finds out whether the target would create it with the effective settings of the source.
-pub async fn check(migration: &mut Migration, name: &str, create: bool) -> Result<(), Failure> {
+/// Exports it unless the target refuses it, and returns that of the source.
+pub async fn check(
+    migration: &mut Migration,
+    name: &str,
+    export: &mut Export,
+) -> Result<Topic, Failure> {
+    let item = Item::Topic(name.to_owned());
     match migration.target.client.topic(name).await {
-        Ok(_) => return compare(migration, name).await.map(drop),
+        Ok(_) => {
+            let (source, target) = compare(migration, name).await?;
+            let settings = target.settings.iter();
+            let own = settings.filter(|(_, setting)| setting.source == SOURCE_TOPIC);
+            let entry = target.declare(own.map(|(name, setting)| (name, &setting.value)));
+            export.present.push((item, entry));
+            return Ok(source);
+        }
         Err(ClientError::UnknownTopic { .. }) => {}
         Err(error) => return Err(error.into()),
     }
@@ -235,22 +275,11 @@ pub async fn check(migration: &mut Migration, name: &str, create: bool) -> Resul
         );
         migration.report.add(Level::Error, &subject, detail);
     }
-    if !refusals.is_empty() {
-        return Ok(());
+    if refusals.is_empty() {
+        let entry = source.declare(topic.configs.iter().map(|(name, value)| (name, value)));
+        export.missing.push((item, entry));
     }
-    let settings = topic.configs.iter();
-    let mut parts = vec![counted(source.partitions, "partition")];
-    parts.extend(settings.map(|(key, value)| format!("{key}={value}")));
-    let definition = parts.join(", ");
-    if !create {
-        let detail = format!("missing in the target; --create creates it with {definition}");
-        migration.report.add(Level::Error, &subject, detail);
-        return Ok(());
-    }
-    target.create_topic(&topic).await?;
-    let detail = format!("created with {definition}");
-    migration.report.add(Level::Info, &subject, detail);
-    compare(migration, name).await.map(drop)
+    Ok(source)
 }
 
 async fn validate(client: &mut Client, topic: &NewTopic) -> Result<CreatableTopicResult, Failure> {

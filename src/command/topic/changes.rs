@@ -28,7 +28,7 @@ const RETENTION: &str = "retention.ms";
 #[derive(Args, Debug)]
 #[group(id = "changes", required = true, multiple = true, args = ["partitions", "move_slots", "move_keys", "configs", "delete_configs"])]
 pub struct AlterArguments {
-    /// Topic name.
+    /// Topic name. An operator can name another tenant's topic as TENANT/TOPIC.
     topic: String,
     /// New number of partitions, which must exceed the current one. Keys may then map to different
     /// partitions. An ordered, versioned or routed topic keeps their order.

@@ -18,11 +18,13 @@ from processes import ROOT, progress, try_run
 
 DELETED = 100
 KEYS = 600
+TOPICS = ["orders", "customers", "documents.replica"]
 ANY_PARTITION = -1
 WEEK_MS = "604800000"
 KAFKA_BROKERS = "kafka-1:9092,kafka-2:9092,kafka-3:9092"
 CORELOG_BROKERS = "corelog-1:9092,corelog-2:9092,corelog-3:9092"
 CHECK = "migrate check --source kafka --target corelog"
+CREATE = "--create --write-mirror-maker mm2.properties"
 VERIFY = "migrate verify --source kafka --target corelog"
 
 
@@ -32,7 +34,6 @@ class Guide:
     def __init__(self, program, source, target):
         self.program = program
         text = (ROOT / "docs/migration.md").read_text()
-        (self.properties,) = re.findall(r"```properties\n(.*?)```", text, re.DOTALL)
         self.unused = set(re.findall(r"^ *corelog (.*)", "".join(re.findall(r"```sh\n(.*?)```", text, re.DOTALL)), re.MULTILINE))
         self.addresses = {KAFKA_BROKERS: source.brokers, CORELOG_BROKERS: target.brokers}
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("CORELOG_")}
@@ -64,13 +65,9 @@ class Guide:
             assert any(re.match(pattern, finding) for finding in findings), f"no finding matches {pattern}"
         assert has_succeeded != any(pattern.startswith("error") for pattern in patterns)
 
-    def start_copy(self, old, new):
-        settings = self.properties + f"old.bootstrap.servers = {old.brokers}\nnew.bootstrap.servers = {new.brokers}\n"
-        if new.size == 1:
-            topics = ("", "checkpoints.topic.", "offset-syncs.topic.", "offset.storage.", "status.storage.", "config.storage.")
-            settings += "".join(f"{topic}replication.factor = 1\n" for topic in topics)
-        pathlib.Path("mm2.properties").write_text(settings)
-        return launch("connect", "org.apache.kafka.connect.mirror.MirrorMaker", "mm2.properties")
+
+def start_copy():
+    return launch("connect", "org.apache.kafka.connect.mirror.MirrorMaker", "mm2.properties")
 
 
 def migration(target, program):
@@ -94,6 +91,11 @@ def migration(target, program):
 
 def fill(source):
     source.create("orders")
+    # With its defaults, MirrorMaker skips this topic and fails on this record.
+    source.create("documents.replica")
+    compressing = Producer(source.settings | {"compression.type": "zstd", "message.max.bytes": 5_000_000})
+    compressing.produce("documents.replica", "line " * 400_000, partition=0)
+    compressing.flush()
     source.create("customers", {"cleanup.policy": "compact", "max.message.bytes": str(50 << 20), "unclean.leader.election.enable": "true"})
     source.publish("customers", [(key % PARTITIONS, str(key), value) for value in ("old", "new") for key in range(30)] + [(0, "0", None)])
     # Deleted and aborted records make the offsets of the two clusters differ.
@@ -122,13 +124,13 @@ def create_topics(guide, source, target):
                  "warning quota client-id=batch: .*corelog quota", "warning quota ip=192.0.2.1: .*INVALID_REQUEST")
     assert "orders" not in target.topics()
     guide.expect(VERIFY, "error topic orders: missing")
-    guide.expect(f"{CHECK} --create", *refusals, "info topic orders: created")
+    guide.expect(f"{CHECK} {CREATE}", *refusals, "info topic orders: created")
     assert "customers" not in target.topics()
 
     source.configure("customers", {"max.message.bytes": str(8 << 20)})
     for deletion in source.admin.delete_acls([AclBindingFilter("any", None, "any", "Group:interns", None, "any", "any")]).values():
         deletion.result()
-    wait_for("the creation", lambda: guide.findings(f"{CHECK} --create --exclude-setting 'unclean.*'")[1])
+    wait_for("the creation", lambda: guide.findings(f"{CHECK} {CREATE} --exclude-setting 'unclean.*'")[1])
     guide.expect(CHECK, "error topic customers: unclean.leader.election.enable is true in the source and false")
     source.configure("customers", {"unclean.leader.election.enable": "false"})
     wait_for("equal settings", lambda: guide.findings(CHECK)[1])
@@ -140,7 +142,7 @@ def create_topics(guide, source, target):
 
 
 def copy(guide, source, target):
-    process = guide.start_copy(source, target)
+    process = start_copy()
     with repeating(lambda number: publish(source, number)):
         reader = target.reader("orders")
         reader.wait_for_more(KEYS - DELETED * PARTITIONS + 50, process)
@@ -158,7 +160,7 @@ def copy(guide, source, target):
     kill(process)
 
     # Checks the verdict with another client.
-    for topic in ("orders", "customers"):
+    for topic in TOPICS:
         assert_equal(topic, contents(target.read(topic)), contents(source.read(topic)))
     assert target.setting("orders", "retention.ms") == WEEK_MS
     assert target.setting("customers", "cleanup.policy") == "compact"
@@ -211,16 +213,16 @@ def use_ordered_retries(guide, target):
 
 
 def return_to_kafka(guide, old, new):
-    for deletion in old.admin.delete_topics(["orders", "customers"]).values():
+    for deletion in old.admin.delete_topics(TOPICS).values():
         deletion.result()
-    wait_for("the deletion", lambda: not {"orders", "customers"} & set(old.topics()))
+    wait_for("the deletion", lambda: not set(TOPICS) & set(old.topics()))
     arguments = "--source corelog --target kafka --exclude-setting 'corelog.*'"
-    guide.expect(f"migrate check {arguments} --create", "info topic orders: created")
+    guide.expect(f"migrate check {arguments} {CREATE}", "info topic orders: created")
     commit(new, "billing", new.end_offsets("orders", "read_committed"))
-    process = guide.start_copy(new, old)
+    process = start_copy()
     wait_for("the copy to Kafka", lambda: min(old.committed("billing", "orders")) >= 0 and guide.findings(f"migrate verify {arguments}")[1], process)
     kill(process)
-    for topic in ("orders", "customers"):
+    for topic in TOPICS:
         assert_equal(topic, contents(old.read(topic)), contents(new.read(topic)))
 
 

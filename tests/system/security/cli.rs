@@ -20,10 +20,10 @@ use serde_json::{Value, json};
 use super::Setup;
 
 /// Runs shell commands in a scratch directory, where `admin.toml` is the default profile.
-struct Shell(Scratch);
+pub(super) struct Shell(Scratch);
 
 impl Shell {
-    fn new(profile: Option<&Path>) -> Self {
+    pub(super) fn new(profile: Option<&Path>) -> Self {
         let scratch = Scratch::new("secure-cli").unwrap();
         let text = profile
             .map(|path| fs::read(path).unwrap())
@@ -32,7 +32,7 @@ impl Shell {
         Self(scratch)
     }
 
-    fn output(&self, script: &str) -> Output {
+    pub(super) fn output(&self, script: &str) -> Output {
         let script = format!("corelog() {{ timeout 120 \"$0\" \"$@\"; }}\n{script}");
         let mut command = Command::new("bash");
         command.args(["-ec", &script]).arg(binary().unwrap());
@@ -44,20 +44,20 @@ impl Shell {
     }
 
     #[track_caller]
-    fn run(&self, script: &str) -> String {
+    pub(super) fn run(&self, script: &str) -> String {
         let output = self.output(script);
         assert!(output.status.success(), "{script}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
 
     #[track_caller]
-    fn json(&self, script: &str) -> Vec<Value> {
+    pub(super) fn json(&self, script: &str) -> Vec<Value> {
         let printed = self.run(&format!("{script} --json"));
         printed.lines().map(|line| line.parse().unwrap()).collect()
     }
 
     #[track_caller]
-    fn fails(&self, script: &str, expected: &str) -> String {
+    pub(super) fn fails(&self, script: &str, expected: &str) -> String {
         let output = self.output(script);
         let error = String::from_utf8(output.stderr).unwrap();
         assert!(
@@ -68,7 +68,7 @@ impl Shell {
     }
 
     #[track_caller]
-    fn assert_private(&self, file: &str) {
+    pub(super) fn assert_private(&self, file: &str) {
         let mode = self
             .0
             .path()

@@ -2,6 +2,7 @@
 
 pub mod authorization;
 mod authentication;
+mod declarations;
 mod procedures;
 mod tokens;
 mod fairness;

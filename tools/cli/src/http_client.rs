@@ -57,13 +57,7 @@ impl ConnectionArguments {
 
     /// Returns a client for the configured addresses, or for those that it discovers over the Kafka protocol.
     pub async fn admin_client(&self) -> Result<AdminClient, Failure> {
-        let profile = self.bootstrap().profile()?;
-        let addresses = match &profile.http {
-            Some(configured) => parse_addresses("--http", configured, HTTP_PORT)?,
-            None => fetch_http_addresses(self.bootstrap()).await?,
-        };
-        connection::record_cluster(profile);
-        Ok(AdminClient::new(addresses, profile.admin_settings()?))
+        admin_client(self.bootstrap()).await
     }
 
     /// Like [`Self::admin_client`], but blocking.
@@ -103,6 +97,17 @@ impl ConnectionArguments {
         ];
         flags.into_iter().flatten().collect()
     }
+}
+
+/// See [`ConnectionArguments::admin_client`].
+pub async fn admin_client(bootstrap: &Bootstrap) -> Result<AdminClient, Failure> {
+    let profile = bootstrap.profile()?;
+    let addresses = match &profile.http {
+        Some(configured) => parse_addresses("--http", configured, HTTP_PORT)?,
+        None => fetch_http_addresses(bootstrap).await?,
+    };
+    connection::record_cluster(profile);
+    Ok(AdminClient::new(addresses, profile.admin_settings()?))
 }
 
 /// The items of a listing, of which only one page is in memory.

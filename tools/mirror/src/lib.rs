@@ -32,7 +32,7 @@ use std::time::Duration;
 use tokio::task::{JoinHandle, LocalSet};
 use tokio::time::sleep;
 
-pub use self::cluster::{Cluster, Selection};
+pub use self::cluster::{Cluster, PROMOTIONS_TOPIC, Selection};
 use self::cluster::{Role, Topic};
 pub use self::error::{MirrorError, SameCluster};
 use self::metrics::Metrics;

@@ -1,0 +1,281 @@
+//! Asks the brokers about each step of a plan, without changing anything: whether they would accept it, whether it would
+//! have an effect, and which messages it would delete.
+
+use std::collections::BTreeMap;
+
+use corelog_api::definitions::ComparePasswordRequest;
+use corelog_api::topics::{CreateTopicRequest, PreviewDeletionRequest};
+use corelog_api::users::{PermissionQuery, Role};
+use corelog_api::{Operation, operations};
+use corelog_client::admin::AdminError;
+use corelog_engine::controller::check_segment_settings;
+use corelog_engine::metadata::ClusterSetting;
+use corelog_engine::metadata::settings::TopicSettings;
+
+use super::model::{Declarations, Item, Object, Password, REPLICATION_FACTOR, ROLE, reject};
+use super::parallel::try_map;
+use super::plan::{Action, PASSWORD, Step};
+use super::requests::{Session, alteration, config_request, creation};
+use crate::failure::Failure;
+
+/// The name under which a topic is validated if its tenant does not exist yet. It is never created.
+const STAND_IN: &str = "corelog-apply-validation";
+
+/// The refusals that a new quota or cluster setting can lift.
+const LIMITS: [&str; 4] = [
+    "quota_exceeded",
+    "policy_violation",
+    "invalid_partitions",
+    "metadata_limit_reached",
+];
+
+enum Objection {
+    /// The step is invalid, for this reason.
+    Refused(String),
+    /// The brokers could not be asked.
+    Failed(Failure),
+}
+
+impl From<AdminError> for Objection {
+    fn from(error: AdminError) -> Self {
+        match error {
+            AdminError::Forbidden(_) => Self::Refused(Failure::from(error).message),
+            AdminError::Rejected(problem) if problem.status < 500 || problem.status == 507 => {
+                Self::Refused(problem.message().to_owned())
+            }
+            error => Self::Failed(error.into()),
+        }
+    }
+}
+
+struct Preview<'a> {
+    session: &'a Session,
+    live: &'a Declarations,
+    /// Whether earlier steps change limits, by which the brokers would judge the topics.
+    changes_limits: bool,
+    /// The defaults of topic settings that earlier steps change.
+    new_defaults: BTreeMap<String, String>,
+}
+
+/// Returns the steps that have an effect, or fails with all refusals.
+pub fn preview<'a>(
+    session: &Session,
+    live: &Declarations,
+    steps: &[Step<'a>],
+) -> Result<Vec<Step<'a>>, Failure> {
+    let of_cluster = steps.iter().filter(|step| *step.object == Object::Settings);
+    let new_defaults = of_cluster
+        .flat_map(Step::settings)
+        .filter_map(|(name, value)| {
+            let setting = ClusterSetting::named(&name)?;
+            let value = value.unwrap_or_else(|| setting.default_value());
+            Some((setting.topic_setting()?.name().to_owned(), value))
+        });
+    let preview = Preview {
+        session,
+        live,
+        changes_limits: steps.iter().any(|step| is_for_operators(step.object)),
+        new_defaults: new_defaults.collect(),
+    };
+    let outcomes = try_map(steps, |step| {
+        let mut step = step.clone();
+        match preview.examine(&mut step) {
+            Ok(()) => Ok(Ok(step)),
+            Err(Objection::Refused(reason)) => Ok(Err(step.error(&reason))),
+            Err(Objection::Failed(failure)) => Err(failure),
+        }
+    })?;
+    let errors = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
+    reject(errors.cloned().collect())?;
+    Ok(outcomes
+        .into_iter()
+        .flatten()
+        .filter(Step::has_effect)
+        .collect())
+}
+
+fn is_for_operators(object: &Object) -> bool {
+    match object {
+        Object::InTenant(_, item) => matches!(item, Item::Tenant | Item::Quotas),
+        Object::Settings | Object::Broker(_) | Object::QuotaRule(_) => true,
+    }
+}
+
+impl Preview<'_> {
+    fn examine(&self, step: &mut Step<'_>) -> Result<(), Objection> {
+        if is_for_operators(step.object) {
+            let names = Vec::from_iter(step.changes.keys().map(String::as_str));
+            self.require_operator(&format!("change {}", names.join(", ")))?;
+        }
+        match step.object {
+            Object::Settings | Object::Broker(_) => {
+                let mut request = config_request(step);
+                request.dry_run = true;
+                self.session
+                    .brokers
+                    .call(&operations::change_config(&request))?;
+                Ok(())
+            }
+            Object::InTenant(tenant, Item::Topic(name)) => {
+                let name = self.session.topic_name(tenant, name);
+                match step.action {
+                    Action::Create => self.creation(tenant, name, step),
+                    Action::Change => self.alteration(&name, step),
+                    Action::Delete => self.find_loss(&name, BTreeMap::new(), step),
+                }
+            }
+            Object::InTenant(_, Item::User(name)) => self.user(name, step),
+            Object::InTenant(_, Item::Group(group)) => self.require(Some(group), "alter_configs"),
+            Object::InTenant(_, Item::Acl(_)) => self.require(None, "alter_acls"),
+            Object::QuotaRule(_) | Object::InTenant(_, Item::Tenant | Item::Quotas) => Ok(()),
+        }
+    }
+
+    fn require_operator(&self, task: &str) -> Result<(), Objection> {
+        if self.session.is_operator() {
+            return Ok(());
+        }
+        Err(Objection::Refused(format!("only an operator can {task}")))
+    }
+
+    /// Checks a permission on a group or on the tenant, which an admin always has.
+    fn require(&self, group: Option<&String>, permission: &str) -> Result<(), Objection> {
+        let Session { brokers, caller } = self.session;
+        if self.session.is_operator() || caller.role == Role::Admin {
+            return Ok(());
+        }
+        let query = PermissionQuery {
+            topic: None,
+            group: group.cloned(),
+        };
+        let allowed = brokers.call(&operations::list_permissions(&query))?;
+        if (allowed.group.iter().chain(&allowed.tenant)).any(|name| name == permission) {
+            return Ok(());
+        }
+        let user = &caller.user;
+        Err(Objection::Refused(format!(
+            "user {user} lacks the permission {permission}"
+        )))
+    }
+
+    fn user(&self, name: &str, step: &mut Step<'_>) -> Result<(), Objection> {
+        let current = self.live.entries.get(step.object);
+        let mut roles = current.into_iter().chain([step.entry]);
+        if roles.any(|entry| matches!(entry.value(ROLE), Some("operator" | "monitor"))) {
+            self.require_operator("change an operator or a monitor")?;
+        }
+        self.require(None, "alter_users")?;
+        match (&step.entry.password, step.changes.get(PASSWORD)) {
+            (Password::Plain { secret, .. }, Some(change)) if change.from.is_some() => {
+                let password = secret.0.clone();
+                let request = ComparePasswordRequest { password };
+                let operation = operations::compare_password(name, &request);
+                if self.session.brokers.call(&operation)?.is_current {
+                    step.changes.remove(PASSWORD);
+                }
+                Ok(())
+            }
+            (Password::Unspecified | Password::Absent, _) if step.action == Action::Create => self
+                .require_operator(
+                    "create a user without a password; add password_file or password_env",
+                ),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns `None` if the request exceeds a limit that may not apply once the earlier steps are done.
+    fn dry_run<T>(&self, operation: &Operation<T>) -> Result<Option<T>, Objection> {
+        match self.session.brokers.call(operation) {
+            Err(AdminError::Rejected(problem) | AdminError::Forbidden(problem))
+                if self.changes_limits && LIMITS.contains(&&*problem.kind) =>
+            {
+                Ok(None)
+            }
+            result => Ok(Some(result?)),
+        }
+    }
+
+    fn creation(&self, tenant: &str, name: String, step: &Step<'_>) -> Result<(), Objection> {
+        let has_tenant = self.live.entries.contains_key(&Item::Tenant.of(tenant));
+        let mut request = creation(if has_tenant { name } else { STAND_IN.into() }, step);
+        let declared = request.settings.clone();
+        // The brokers accept any default for segments, but not the same value as a topic's own.
+        for (name, value) in &self.new_defaults {
+            if !name.starts_with("segment.") {
+                request
+                    .settings
+                    .entry(name.clone())
+                    .or_insert_with(|| value.clone());
+            }
+        }
+        let operation = operations::validate_topic(&request);
+        if self.dry_run(&operation)?.is_some() && has_tenant {
+            return Ok(());
+        }
+        // The brokers have not applied the one rule that depends on the tenant.
+        let with = |base: &TopicSettings, values: BTreeMap<String, String>| {
+            let values =
+                Vec::from_iter(values.into_iter().map(|(name, value)| (name, Some(value))));
+            base.with_configs(&values)
+                .ok()
+                .map(|(settings, _)| settings)
+        };
+        let defaults =
+            with(&TopicSettings::default(), self.new_defaults.clone()).unwrap_or_default();
+        with(&defaults, declared).map_or(Ok(()), |settings| {
+            let checked = check_segment_settings(tenant, &settings, &defaults);
+            checked.map_err(|error| Objection::Refused(error.detail))
+        })
+    }
+
+    fn alteration(&self, name: &str, step: &mut Step<'_>) -> Result<(), Objection> {
+        if let Some(factor) = step.new_value(REPLICATION_FACTOR) {
+            self.require_operator("raise the replication_factor")?;
+            self.dry_run(&operations::validate_topic(&CreateTopicRequest {
+                name: STAND_IN.to_owned(),
+                replication_factor: Some(factor),
+                ..CreateTopicRequest::default()
+            }))?;
+        }
+        let mut request = alteration(step);
+        if request.settings.is_empty() && request.partitions.is_none() {
+            return Ok(());
+        }
+        request.validate_only = true;
+        for (name, value) in &mut request.settings {
+            *value = value
+                .take()
+                .or_else(|| self.new_defaults.get(name).cloned());
+        }
+        // A broker ignores some values, and stores some defaults as if they had been set.
+        if let Some(after) = self.dry_run(&operations::change_topic(name, &request))? {
+            request.settings.retain(|name, _| {
+                let change = &step.changes[name];
+                let is_unchanged = after.settings.get(name) == change.from.as_ref()
+                    && change.from != change.to
+                    && !(change.to.is_none() && self.new_defaults.contains_key(name));
+                if is_unchanged {
+                    step.changes.remove(name);
+                }
+                !is_unchanged
+            });
+        }
+        if request.settings.is_empty() {
+            return Ok(());
+        }
+        self.find_loss(name, request.settings, step)
+    }
+
+    fn find_loss(
+        &self,
+        topic: &str,
+        settings: BTreeMap<String, Option<String>>,
+        step: &mut Step<'_>,
+    ) -> Result<(), Objection> {
+        let offsets = Vec::new();
+        let request = PreviewDeletionRequest { settings, offsets };
+        let operation = operations::preview_deletion(topic, &request);
+        step.loss = self.session.brokers.call(&operation)?.warning;
+        Ok(())
+    }
+}
