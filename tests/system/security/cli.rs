@@ -441,7 +441,11 @@ fn ec_key_without_its_public_part_works_and_an_old_certificate_names_its_convers
          openssl x509 -req -in old.pem -CA ca.pem -CAkey ca.key -out v1.pem",
     );
     let file = |name: &str| shell.0.path().join(name).display().to_string();
-    let mut broker = Broker::new(Options::default()).unwrap();
+    let mut broker = Broker::new(Options {
+        is_cluster_member: true,
+        ..Options::default()
+    })
+    .unwrap();
     broker.set_argument("--tls", "optional");
     broker.set_argument("--tls-client-ca-file", &file("ca.pem"));
     broker.set_argument("--tls-certificate-file", &file("broker.pem"));
@@ -468,13 +472,14 @@ fn ec_key_without_its_public_part_works_and_an_old_certificate_names_its_convers
         let whoami = format!("corelog whoami {options} --key-file old.key --certificate-file");
         let error = shell.fails(&format!("{whoami} v1.pem"), "older than X.509 version 3");
         let conversion = error.split('`').nth(1).unwrap().replace("FILE", "v1.pem");
+        let conversion = conversion.replace("KEY", "old.key");
         shell.run(&format!(
             "{conversion} > v3.pem; corelog user create old --no-password {options}"
         ));
         assert_eq!(shell.json(&format!("{whoami} v3.pem"))[0]["user"], "old");
         broker.kill9().unwrap();
         broker.set_argument("--tls-certificate-file", &file("v1.pem"));
-        super::tls::assert_start_fails(&mut broker, "openssl x509 -in FILE");
+        super::tls::assert_start_fails(&mut broker, "openssl x509 -x509toreq");
     }
 }
 
