@@ -3,11 +3,15 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use corelog_api::users::{ChangeUserRequest, CreateUserRequest, PermissionQuery, Role, User};
+use corelog_api::users::{
+    ChangeUserRequest, CreateUserRequest, OldPassword, PermissionQuery, Role, User,
+};
 use corelog_api::{Field, Verbatim, operations};
 use corelog_cli::shell;
+use corelog_client::admin::AdminError;
 use serde_json::json;
 
+use super::creation::IfNotExists;
 use super::http_client::ConnectionArguments;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -27,7 +31,7 @@ pub enum UserCommand {
     Describe(NameArguments),
     /// Change the role or the password of a user.
     #[command(alias = "update")]
-    Alter(ChangeArguments),
+    Alter(AlterArguments),
     /// Delete a user and its ACLs, and close its connections.
     #[command(visible_alias = "rm")]
     Delete(NameArguments),
@@ -39,6 +43,21 @@ pub struct CreateArguments {
     /// The user's tenant. Defaults to your own.
     #[arg(long)]
     tenant: Option<String>,
+    #[command(flatten)]
+    existing: IfNotExists,
+    #[command(flatten)]
+    change: ChangeArguments,
+}
+
+/// Arguments of `alter`.
+#[derive(Args, Debug)]
+pub struct AlterArguments {
+    /// Let the current password log in beside the new one, until you run --drop-old-password. It replaces any password that was kept before.
+    #[arg(long, conflicts_with_all = ["no_password", "drop_old_password"])]
+    keep_old_password: bool,
+    /// Revoke the password that --keep-old-password has kept.
+    #[arg(long)]
+    drop_old_password: bool,
     #[command(flatten)]
     change: ChangeArguments,
 }
@@ -225,11 +244,39 @@ pub fn run(command: &UserCommand, output: &Output) -> Result<(), Failure> {
     }
 }
 
-fn create(
-    CreateArguments { tenant, change }: &CreateArguments,
-    output: &Output,
-) -> Result<(), Failure> {
+/// Prints the user if it exists in the requested tenant, and returns whether it does.
+fn print_existing(arguments: &CreateArguments, output: &Output) -> Result<bool, Failure> {
+    let NameArguments { user, connection } = &arguments.change.name;
+    let brokers = connection.discover()?;
+    let User { tenant, role, .. } = match brokers.call(&operations::describe_user(user)) {
+        Err(AdminError::Rejected(problem)) if problem.kind == "unknown_user" => return Ok(false),
+        found => found?,
+    };
+    let requested = match &arguments.tenant {
+        Some(requested) => requested.clone(),
+        None => brokers.call(&operations::whoami())?.tenant,
+    };
+    if tenant != requested {
+        return Ok(false);
+    }
+    let result = json!({ "user": user, "tenant": tenant, "role": role, "status": "exists" });
+    output.result(&result, |_| {
+        format!("{role} {user} already exists in tenant {tenant}")
+    })?;
+    Ok(true)
+}
+
+fn create(arguments: &CreateArguments, output: &Output) -> Result<(), Failure> {
+    let CreateArguments {
+        tenant,
+        existing,
+        change,
+    } = arguments;
     let NameArguments { user, connection } = &change.name;
+    // The first run may have written the profile, which the next check would refuse.
+    if existing.if_not_exists && print_existing(arguments, output)? {
+        return Ok(());
+    }
     if let Some(path) = change.write_profile.as_ref().filter(|path| path.exists()) {
         return Err(Failure::usage(format!(
             "{} already exists; remove it or choose another file",
@@ -249,9 +296,14 @@ fn create(
         role: change.role(),
         password,
     };
-    let User { tenant, role, .. } = connection
+    let created = connection
         .discover()?
-        .call(&operations::create_user(&request))?;
+        .call(&operations::create_user(&request));
+    // Another run may have created the user meanwhile.
+    if created.is_err() && existing.if_not_exists && print_existing(arguments, output)? {
+        return Ok(());
+    }
+    let User { tenant, role, .. } = created?;
     profile.map(PrivateFile::commit).transpose()?;
 
     let result = json!({ "user": user, "tenant": tenant, "role": role, "status": "created" });
@@ -263,9 +315,16 @@ fn create(
     })
 }
 
-fn alter(change: &ChangeArguments, output: &Output) -> Result<(), Failure> {
+fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure> {
+    let change = &arguments.change;
     let NameArguments { user, connection } = &change.name;
     let NewLogin { password, profile } = change.prepare_login()?;
+    if arguments.keep_old_password && password.is_absent() {
+        return Err(Failure::usage(
+            "--keep-old-password needs a new password; pass --password-stdin or --write-profile",
+        ));
+    }
+    let keep = arguments.keep_old_password.then_some(OldPassword::Keep);
     let request = ChangeUserRequest {
         role: change.role(),
         password: if change.no_password {
@@ -273,10 +332,11 @@ fn alter(change: &ChangeArguments, output: &Output) -> Result<(), Failure> {
         } else {
             password
         },
+        old_password: keep.or(arguments.drop_old_password.then_some(OldPassword::Drop)),
     };
     if request == ChangeUserRequest::default() {
         return Err(Failure::usage(
-            "pass --role, --password-stdin, --write-profile or --no-password",
+            "pass --role, --password-stdin, --write-profile, --no-password or --drop-old-password",
         ));
     }
     connection
@@ -290,11 +350,19 @@ fn alter(change: &ChangeArguments, output: &Output) -> Result<(), Failure> {
 
 fn table(users: &[Verbatim<User>]) -> Table {
     let rows = users.iter().map(|user| {
+        let old_password = if user.has_old_password {
+            " (old password kept)"
+        } else {
+            ""
+        };
         [
             cell(&user.name),
             cell(&user.tenant),
             cell(&user.role),
-            cell(comma_separated(&user.mechanisms)),
+            cell(format!(
+                "{}{old_password}",
+                comma_separated(&user.mechanisms)
+            )),
         ]
     });
     Table::new(["NAME", "TENANT", "ROLE", "MECHANISMS"], rows)

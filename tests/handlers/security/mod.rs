@@ -3,8 +3,10 @@
 mod access_matrix;
 mod authentication;
 mod authorization;
+mod definitions;
 mod kafka_conformance;
 mod latency;
+mod metrics;
 mod native_client;
 mod pipelining;
 mod quotas;

@@ -2,6 +2,7 @@
 
 pub mod authorization;
 mod authentication;
+mod declarations;
 mod procedures;
 mod tokens;
 mod fairness;
@@ -9,6 +10,7 @@ mod hot_keys;
 mod kafka_conformance;
 mod listeners;
 mod peer_tls;
+mod cluster_secret;
 mod third_party_clients;
 mod tls;
 mod tenants;

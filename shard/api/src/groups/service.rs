@@ -27,8 +27,8 @@ use corelog_net::operations::groups::subscribed_topics;
 use corelog_runtime::tenants::{collect_yielding, consume_budget, retain_yielding};
 use corelog_runtime::{sleep, spawn_local};
 
+use crate::service::Service;
 use crate::service::routing::{IN_FLIGHT_REQUESTS_MAX, RETRY_DELAY, RETRY_TIMEOUT_MS, fan_out};
-use crate::service::{Routing, Service};
 use crate::share::service::subscriptions::Subscribed;
 
 /// Maximum concurrent group deletions of one request.
@@ -163,7 +163,7 @@ impl Groups<'_> {
         let entry = match audited_as {
             Some(operation) if sent.is_ok() => Some(self.service.begin_audit(
                 operation,
-                format_args!("group {}/{group}", self.service.principal().tenant),
+                format_args!("group {}/{group}", self.service.viewed_tenant()),
             )),
             _ => None,
         };
@@ -321,13 +321,6 @@ impl Groups<'_> {
         groups
     }
 
-    /// The groups of all tenants that this broker coordinates. Empty unless the principal is an operator.
-    pub async fn coordinated(self) -> Vec<(TenantId, String)> {
-        let local = self.service.with_routing(Routing::Broker);
-        let responses = local.groups().of_all_tenants().await;
-        responses.into_iter().flatten().flatten().collect()
-    }
-
     /// The groups of each coordinator that the routing policy reaches. Only operators and monitors get them.
     pub async fn of_all_tenants(self) -> Vec<Result<Vec<(TenantId, String)>, Rejection>> {
         let requests = self.for_each_coordinator(&ListAll);
@@ -368,7 +361,7 @@ impl Groups<'_> {
     /// Deletes a group without members or workers, with its offsets, subscriptions and settings.
     pub async fn delete(self, group: &str) -> Result<(), Rejection> {
         self.service.require_group(GroupAccess::Delete, group)?;
-        let tenant = self.service.principal().tenant_id;
+        let tenant = self.service.viewed_tenant_id();
         let has_metadata = self
             .service
             .shard
@@ -393,7 +386,7 @@ impl Groups<'_> {
             self.service
                 .propose(move |image, _| Ok(controller::remove_group(image, tenant, &group)))
         };
-        let resource = format!("group {}/{group}", self.service.principal().tenant);
+        let resource = format!("group {}/{group}", self.service.viewed_tenant());
         self.service
             .audited("delete_group_metadata", resource, remove())
             .await

@@ -24,6 +24,9 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
             Acls(&[("topic", "create")]),
             json!({ "name": "created-by-http" }),
         ),
+        "validate_topic" => (Acls(&[("topic", "create")]), json!({ "name": "validated" })),
+        "list_topic_definitions" => (Listing(("topic", "describe")), Null),
+        "list_group_definitions" => (Login, Null),
         "describe_topic" => (Acls(&[("topic", "describe")]), Null),
         "describe_topic_settings" => (Acls(&[("topic", "describe_configs")]), Null),
         "change_topic" => (
@@ -131,7 +134,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
             json!({ "topic": "failing", "shadow_group": "repair" }),
         ),
         "pause_redrive" | "resume_redrive" | "cancel_redrive" => (consumer, Null),
-        "describe_cluster" | "cluster_health" | "metrics" | "delete_tenant" => (Operator, Null),
+        "describe_cluster" | "cluster_health" | "delete_tenant" => (Operator, Null),
         "list_partitions" => (Operator, Null),
         "describe_rebalance" | "plan_rebalance" => (Operator, Null),
         "list_stored_topics" | "check_store" => (Operator, Null),
@@ -151,7 +154,7 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         "list_tenants" | "describe_tenant" | "describe_quotas" | "describe_quota_rules" => {
             (Acls(&[("cluster", "describe_configs")]), Null)
         }
-        "describe_latency" => (Acls(&[("cluster", "describe_configs")]), Null),
+        "describe_latency" | "metrics" => (Acls(&[("cluster", "describe_configs")]), Null),
         "describe_resources" | "describe_diagnostics" => (Operator, Null),
         "create_tenant" => (Operator, json!({ "name": "created" })),
         "change_tenant" => (Operator, json!({ "weight": 9 })),
@@ -172,6 +175,12 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         ),
         "change_user" => (Admin, json!({ "password": password("another") })),
         "delete_user" => (Admin, Null),
+        "compare_password" => (Admin, json!({ "password": password("guessed") })),
+        "list_password_hashes" => (Operator, Null),
+        "restore_user" => (
+            Operator,
+            json!({ "name": "restored", "tenant": "shop", "role": "user", "password_hashes": [], "external_login": true }),
+        ),
         label => panic!("the route {label} has no case in the access matrix"),
     };
     let segments = route

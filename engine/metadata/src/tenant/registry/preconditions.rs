@@ -9,7 +9,9 @@ use corelog_base::rejection::{DetailedRejection, Rejection};
 use super::Registry;
 use crate::tenant::acl_search::find_too_deep;
 use crate::tenant::limits::*;
-use crate::tenant::validation::{check_distinct, check_range, check_user, invalid};
+use crate::tenant::validation::{
+    check_distinct, check_old_password, check_range, check_user, invalid,
+};
 use crate::tenant::{
     Acl, AclOperation, Author, INITIAL_OPERATOR, Permission, RegistryChange, ResourceType, Role,
     ScramCredential, Tenant, TenantPatch, User, UserPatch,
@@ -40,15 +42,19 @@ impl Registry {
     ) -> Result<&User, DetailedRejection> {
         let is_visible = |user: &&User| tenant.is_none_or(|id| id == user.tenant);
         self.user(name).filter(is_visible).ok_or_else(|| {
-            let detail = format!("user {name:.128} does not exist");
+            let detail = format!("user {name:.255} does not exist");
             DetailedRejection::new(Rejection::UnknownUser, detail)
         })
     }
 
     /// Checks that the author may make the change and that it preserves the registry's invariants.
     pub(crate) fn check(&self, author: Option<&Author>, change: &RegistryChange) -> Checked {
-        if author.is_some_and(|author| !self.is_permitted(author, change)) {
-            return Err(Rejection::ClusterAuthorizationFailed(None).into());
+        if let Some(author) = author {
+            let user = self.user(&author.name);
+            let user = user.filter(|user| user.accepts(author.version));
+            if !self.is_permitted(author, user.ok_or(Rejection::CredentialsStale)?, change) {
+                return Err(Rejection::ClusterAuthorizationFailed(None).into());
+            }
         }
         check_count("credential versions", self.last_version.0, u64::MAX - 1)?;
         match change {
@@ -109,11 +115,7 @@ impl Registry {
 
     /// The service layer has authorized the request already, on an older image. This check does not
     /// use the authorizer, because its result must be the same in every build.
-    fn is_permitted(&self, author: &Author, change: &RegistryChange) -> bool {
-        let current = self.user(&author.name);
-        let Some(user) = current.filter(|user| user.version == author.version) else {
-            return false;
-        };
+    fn is_permitted(&self, author: &Author, user: &User, change: &RegistryChange) -> bool {
         let administers = |tenant: &TenantId| user.role == Role::Admin && *tenant == user.tenant;
         let is_cluster_wide = |name: &str| {
             let target = self
@@ -210,6 +212,7 @@ impl Registry {
         }
         let patched = patch.applied_to(user, user.version);
         check_user(name, patched.tenant, patched.role, &patched.credentials)?;
+        check_old_password(name, &patched)?;
         self.check_operators(name, user, Some(&patched))
     }
 
