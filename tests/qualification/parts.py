@@ -250,6 +250,13 @@ def soak(programs, options):
     return [Step("soak", [release_broker(programs), "bench", "faults", *arguments], counts)]
 
 
+def cost(programs, _options):
+    """The instructions and cache misses of whole brokers for a request must stay within their budgets."""
+    output_of("tests/install", TOOLS, "valgrind")
+    command = ["benches/request_cost.py", "--corelog", release_broker(programs), "--directory", OUTPUT / "cost"]
+    return [Step("requests", command, {"budgets": r"\| at most "}, reads_checkout=True)]
+
+
 def docs(_programs, _options):
     """The book, the API documentation and its examples, the listing of the client's API, and the lints of examples and benchmarks."""
     return [test_step("docs", "docs"), test_step("examples", "examples", counts={})]
@@ -280,6 +287,6 @@ def suite(_programs, options):
 # The lanes run at the same time, and the parts of a lane in order. The second uses the CPU time in which the first waits for
 # brokers. It reaches the soak after the first has finished its builds.
 LANES = [
-    [suite, system, faults, upgrade, unit, clients, artifacts],
+    [suite, system, faults, upgrade, unit, clients, artifacts, cost],
     [model, soak, seeds, sweeps, mutants, docs, licenses, fuzz],
 ]
