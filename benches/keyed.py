@@ -6,7 +6,9 @@
     benches/keyed.py --directory /var/tmp/corelog-keyed --only slice-group --seconds 600 --plots DIRECTORY
 
 The *slice* is the main benchmark: three single-core brokers that do one 24th of the work of the target cluster. A *control* is any
-running Kafka endpoint with three replicas on this machine. It must have a topic `pN` with N partitions for each row, and gets no consumers.
+running Kafka endpoint with three replicas on this machine. It must have a topic `pN` with N partitions for each row.
+It runs only the rows that do nothing but publish to an existing topic. The rows with a consumer group and retention are compared
+with the same build's row without them, if `--only` includes it.
 
 Every row starts `corelog dev --zones 3`, or one broker with `--standalone`, on empty directories. It measures from the
 first record of a new topic.
@@ -14,7 +16,7 @@ CPU time and bytes written are per replica. The disk counters cover the whole de
 written are counted from the topic's creation to the brokers' shutdown, so they include deferred writes.
 
 Prints Markdown tables and exits with status 1 if a target is missed. Takes about ten minutes per build, and needs Go
-and 10 GB of disk space, or 40 GB for ten minutes of the slice.
+and 10 GB of disk space, or 30 GB for ten minutes of `slice-group`.
 """
 
 import argparse
@@ -37,10 +39,13 @@ from processes import ROOT, emit, progress, run
 from targets import header, missed, row
 from workloads import RECORD_BYTES, WORKLOADS, build_load, cpu_seconds, load, measure, options_of
 
+WORKLOADS |= {"peak": ("the slice with a threefold peak", WORKLOADS["slice"][1] | dict(peak=3))}
 ROWS = [*(name for name in WORKLOADS if name != "D-peak"), "create"]
 THIS, PREVIOUS, CONTROL = "this", "previous", "control"
-# A segment of the slice rolls after two and a half minutes, and is deleted half a minute later.
-SLICE_RETENTION = "retention.ms=30000"
+# The rows with a consumer group and retention, and for each the row that has the same producers without them.
+RETAINING = {"slice-group": "slice", "slice-tls": "slice", "slice-peak": "peak"}
+# In these rows, a segment rolls after this share of the run and expires after as much again.
+RETENTION_SHARE = 1 / 6
 # The brokers of the row `cores` have more cores than the machine, and a window that is slowed down like their load.
 MANY_CORES, SLOW_WINDOW = 8, {"CORELOG_COMMIT_WINDOW_US": "50000"}
 # What the cost benchmark counts, in the same way.
@@ -78,8 +83,23 @@ def start(name, program):
     return Corelog(program, ARGUMENTS.directory, *secure, zones=zones, cores=1)
 
 
+def suits_control(name):
+    return name not in ("create", "new-topic") and "group" not in options_of(name)
+
+
+def retention_settings():
+    ms = round(ARGUMENTS.seconds * 1000 * RETENTION_SHARE)
+    return f"segment.ms={ms},retention.ms={ms}"
+
+
+def trimmed_partitions(corelog):
+    """Returns the number of partitions of the load's topic from which retention has deleted records."""
+    starts = [line for line in corelog.metric_lines() if line.startswith("corelog_partition_log_start_offset{") and 'topic="load"' in line]
+    return len({re.search(r'partition="(\d+)"', line)[1] for line in starts if float(line.split()[-1])})
+
+
 def run_control(name):
-    options = {key: value for key, value in options_of(name).items() if key != "group"}
+    options = options_of(name)
     ports = [address.rpartition(":")[2] for address in ARGUMENTS.control.split(",")]
     pids = {pid for port in ports for pid in re.findall(r"pid=(\d+)", run("ss", "-Hltnp", f"sport = :{port}"))}
     if not pids:
@@ -99,7 +119,7 @@ def run_row(name, program):
             return result | {"idle_cpu": idle_cpu_percent(corelog.pids())}
         options = options_of(name)
         _, bytes_before = disk_counters()
-        settings = SLICE_RETENTION if name.startswith("slice-") else ""
+        settings = retention_settings() if name in RETAINING else ""
         load(corelog.bootstrap, "create", partitions=options["partitions"], settings=settings, **corelog.security)
         counters_before = corelog.totals(*COUNTERS)
         writes_before, _ = disk_counters()
@@ -107,6 +127,8 @@ def run_row(name, program):
         with recorder, concurrent.futures.ThreadPoolExecutor(1) as pool:
             probe = ARGUMENTS.probe_disk and pool.submit(durable_write_p99_us, ARGUMENTS.directory, ARGUMENTS.seconds)
             result = measure(corelog.bootstrap, corelog.pids(), BROKERS, ARGUMENTS.seconds, **options, **corelog.security)
+        if name in RETAINING:
+            result["trimmed_partitions"] = trimmed_partitions(corelog)
         if ARGUMENTS.plots:
             result["series"] = recorder.series(result)
         if probe:
@@ -166,18 +188,28 @@ def print_targets():
     def check(label, value, reference=1, at_least=None, at_most=None):
         if value is not None and reference:
             value /= reference
-            row(label, f"{value:,.2f}", target=f"at least {at_least:.3g}" if at_most is None else f"at most {at_most:.3g}",
-                is_met=value >= at_least if at_most is None else value <= at_most)
+            if at_most is not None:
+                row(label, f"{value:,.2f}", target=f"at most {at_most:.3g}", is_met=value <= at_most)
+            elif at_least is not None:
+                row(label, f"{value:,.2f}", target=f"at least {at_least:.3g}", is_met=value >= at_least)
+            else:
+                row(label, f"{value:,.2f}", target="none", is_met=True)
 
     def against(build, label, name, field, **bound):
         check(f"{name}: {label}, this / {build}", median(name, THIS, field), median(name, build, field), **bound)
 
     header("check", "measured")
-    for name, cpu, p99 in (("slice", 1.5, 1.5), ("D", 2, 2)):
+    for name, cpu, p99 in (("slice", 1.4, 1.5), ("D", 2, 2)):
         against(CONTROL, "CPU per record", name, "cpu_per_record", at_most=cpu)
         against(CONTROL, "ack p99", name, "ack_p99", at_most=p99)
-    against(CONTROL, "ack p99", "slice-group", "ack_p99", at_most=2)
+    against(CONTROL, "ack p99", "peak", "ack_p99")
     against(CONTROL, "records/s", "B", "records_per_s", at_least=0.65)
+    for name, plain in RETAINING.items():
+        check(f"{name} / {plain}: CPU per record", median(name, THIS, "cpu_per_record"), median(plain, THIS, "cpu_per_record"))
+        check(f"{name} / {plain}: ack p99", median(name, THIS, "ack_p99"), median(plain, THIS, "ack_p99"),
+              at_most=2 if name == "slice-group" else None)
+        fewest = min((result["trimmed_partitions"] for result in RESULTS.get((name, THIS), [])), default=None)
+        check(f"{name}: share of the partitions in which retention ran", fewest, options_of(name)["partitions"], at_least=1)
     check("new-topic: records/s, achieved / scheduled", median("new-topic", THIS, "records_per_s"), options_of("new-topic")["rate"], at_least=0.98)
     check("create: % of a CPU per idle broker", median("create", THIS, "idle_cpu"), at_most=2)
     check("cores: bytes written per byte", median("cores", THIS, "amplification"), at_most=1.5)
@@ -212,6 +244,8 @@ if __name__ == "__main__":
     ARGUMENTS = parser.parse_args()
     if unknown := set(ARGUMENTS.only) - {*WORKLOADS, *ROWS}:
         parser.error(f"unknown rows {sorted(unknown)}; choose from {','.join(ROWS)}")
+    if ARGUMENTS.control and ARGUMENTS.standalone:
+        parser.error("a control has three replicas, and cannot be compared with one broker; omit --control or --standalone")
     BROKERS = 1 if ARGUMENTS.standalone else 3
     ARGUMENTS.directory.mkdir(parents=True, exist_ok=True)
     build_load()
@@ -224,7 +258,7 @@ if __name__ == "__main__":
     emit("| workload | build | records/s | ack p50, ms | ack p99, ms | end-to-end p99, ms | CPU per record, µs (user + system) "
          "| disk writes/s | bytes written per byte | CPUs of the generator |\n|" + " --- |" * 10)
     for row_name in ARGUMENTS.only:
-        builds = [build for build in runners if build != CONTROL or row_name != "create"]
+        builds = [build for build in runners if build != CONTROL or suits_control(row_name)]
         for number in range(ARGUMENTS.rounds):
             # The order alternates, so that a drift of the machine's speed favors no build.
             for build_name in builds[::-1 if number % 2 else 1]:
