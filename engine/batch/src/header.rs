@@ -80,6 +80,7 @@ impl Attributes {
     /// # Errors
     ///
     /// [`BatchError::UnknownCodec`] for the unassigned codes 5 to 7.
+    #[inline]
     pub fn codec(self) -> Result<Codec, BatchError> {
         let code = (self.0 & Self::CODEC_MASK) as u8;
         Codec::from_code(code).ok_or(BatchError::UnknownCodec { code })
@@ -147,6 +148,7 @@ impl BatchHeader {
     ///   messages in a legacy format are reported correctly.
     /// - [`BatchError::Incomplete`] if there are fewer than 61 bytes.
     /// - [`BatchError::Length`] if the length is below 49.
+    #[inline]
     pub fn parse(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
         if let Some(&magic) = bytes.get(MAGIC_AT)
             && magic as i8 != MAGIC
@@ -217,6 +219,7 @@ impl BatchHeader {
     }
 
     /// Size of the whole batch in bytes. Cannot overflow: the field is an `i32` and at least 49 (invariant 1).
+    #[inline]
     pub fn batch_bytes(&self) -> usize {
         LENGTH_PREFIX_BYTES + usize::try_from(self.length).unwrap_or(0)
     }
@@ -255,6 +258,7 @@ impl BatchHeader {
     /// # Errors
     ///
     /// [`BatchError::UnknownCodec`]. Never fails for a verified batch.
+    #[inline]
     pub fn codec(&self) -> Result<Codec, BatchError> {
         self.attributes.codec()
     }

@@ -248,6 +248,7 @@ impl Cursor {
         }
     }
 
+    #[inline(always)]
     fn next<'a>(&mut self, reader: &mut Reader<'a>) -> Option<Result<RecordRef<'a>, BatchError>> {
         if self.ended {
             return None;
@@ -270,6 +271,7 @@ impl Cursor {
         }
     }
 
+    #[inline(always)]
     fn check_offset_delta<'a>(
         &mut self,
         record: RecordRef<'a>,
@@ -368,6 +370,7 @@ impl Iterator for Records {
 
 impl FusedIterator for Records {}
 
+#[inline(always)]
 fn read_record<'a>(body: &mut Reader<'a>) -> Result<RecordRef<'a>, RecordError> {
     let length = body.varint()?;
     let length = usize::try_from(length).map_err(|_| RecordError::Length(length))?;
@@ -391,11 +394,8 @@ fn read_record<'a>(body: &mut Reader<'a>) -> Result<RecordRef<'a>, RecordError> 
         reader,
         remaining: count,
     };
-    for _ in 0..count {
-        read_header(&mut reader)?;
-    }
     if reader.remaining() > 0 {
-        return Err(RecordError::BytesAfterFields(reader.remaining() as u32));
+        check_headers(reader, count)?;
     }
     Ok(RecordRef {
         offset_delta,
@@ -404,6 +404,17 @@ fn read_record<'a>(body: &mut Reader<'a>) -> Result<RecordRef<'a>, RecordError> 
         value,
         headers,
     })
+}
+
+/// Checks that `count` headers fill the rest of a record.
+fn check_headers(mut reader: Reader<'_>, count: usize) -> Result<(), RecordError> {
+    for _ in 0..count {
+        read_header(&mut reader)?;
+    }
+    match reader.remaining() {
+        0 => Ok(()),
+        bytes => Err(RecordError::BytesAfterFields(bytes as u32)),
+    }
 }
 
 fn read_header<'a>(reader: &mut Reader<'a>) -> Result<HeaderRef<'a>, RecordError> {
@@ -468,8 +479,10 @@ pub fn scan_records(header: &BatchHeader, body: &[u8]) -> Result<RecordScan, Bat
         reserved_header_at: None,
         header_error: None,
     };
-    for (index, record) in (0..).zip(record_refs(header, body)) {
+    let (mut cursor, mut reader) = (Cursor::new(header), Reader::new(body));
+    while let Some(record) = cursor.next(&mut reader) {
         let record = record?;
+        let index = cursor.index - 1;
         if record.headers.len() > 1
             && let Err(cause) = headers::check(record.headers.clone())
         {

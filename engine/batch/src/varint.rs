@@ -13,24 +13,29 @@ pub(crate) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
+    #[inline]
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Reader { rest: bytes }
     }
 
+    #[inline]
     pub(crate) fn rest(&self) -> &'a [u8] {
         self.rest
     }
 
+    #[inline]
     pub(crate) fn remaining(&self) -> usize {
         self.rest.len()
     }
 
+    #[inline]
     pub(crate) fn byte(&mut self) -> Result<u8, RecordError> {
         let (&byte, rest) = self.rest.split_first().ok_or(RecordError::Truncated)?;
         self.rest = rest;
         Ok(byte)
     }
 
+    #[inline]
     pub(crate) fn take(&mut self, bytes: usize) -> Result<&'a [u8], RecordError> {
         let (consumed, rest) = self
             .rest
@@ -40,31 +45,48 @@ impl<'a> Reader<'a> {
         Ok(consumed)
     }
 
+    #[inline(always)]
     pub(crate) fn varint(&mut self) -> Result<i32, RecordError> {
-        i32::try_from(self.bounded_varlong(5)?).map_err(|_| RecordError::Varint)
+        let zigzag = match self.short_zigzag() {
+            Some(zigzag) => zigzag,
+            None => u32::try_from(self.long_zigzag(5)?).map_err(|_| RecordError::Varint)?,
+        };
+        Ok((zigzag >> 1).cast_signed() ^ (zigzag & 1).wrapping_neg().cast_signed())
     }
 
+    #[inline(always)]
     pub(crate) fn varlong(&mut self) -> Result<i64, RecordError> {
-        self.bounded_varlong(10)
+        let zigzag = match self.short_zigzag() {
+            Some(zigzag) => u64::from(zigzag),
+            None => self.long_zigzag(10)?,
+        };
+        Ok((zigzag >> 1).cast_signed() ^ (zigzag & 1).wrapping_neg().cast_signed())
     }
 
-    fn bounded_varlong(&mut self, bytes_max: u32) -> Result<i64, RecordError> {
-        let mut zigzag = 0_u64;
-        for index in 0..bytes_max {
-            let byte = self.byte()?;
-            // Only one bit of the tenth byte fits in 64 bits.
-            if index == 9 && byte > 1 {
-                return Err(RecordError::Varint);
+    /// Reads an integer of one or two bytes, as most are.
+    #[inline(always)]
+    fn short_zigzag(&mut self) -> Option<u32> {
+        let (zigzag, rest) = match *self.rest {
+            [low @ ..0x80, ref rest @ ..] => (u32::from(low), rest),
+            [low, high @ ..0x80, ref rest @ ..] => {
+                (u32::from(low & 0x7f) | u32::from(high) << 7, rest)
             }
-            zigzag |= u64::from(byte & 0x7f) << (7 * index);
-            if byte & 0x80 == 0 {
-                return Ok((zigzag >> 1) as i64 ^ -((zigzag & 1) as i64));
-            }
-        }
-        Err(RecordError::Varint)
+            _ => return None,
+        };
+        self.rest = rest;
+        Some(zigzag)
+    }
+
+    #[inline(always)]
+    fn long_zigzag(&mut self, bytes_max: u32) -> Result<u64, RecordError> {
+        core::hint::cold_path();
+        let (zigzag, rest) = split_long(self.rest, bytes_max)?;
+        self.rest = rest;
+        Ok(zigzag)
     }
 
     /// Reads length-prefixed bytes. Returns `None` for length -1.
+    #[inline(always)]
     pub(crate) fn nullable_bytes(&mut self) -> Result<Option<&'a [u8]>, RecordError> {
         let length = self.varint()?;
         if length == -1 {
@@ -73,6 +95,24 @@ impl<'a> Reader<'a> {
         let length = usize::try_from(length).map_err(|_| RecordError::Length(length))?;
         self.take(length).map(Some)
     }
+}
+
+/// Splits off an integer of any length. It takes no [`Reader`], so that its callers can keep theirs in registers.
+fn split_long(bytes: &[u8], bytes_max: u32) -> Result<(u64, &[u8]), RecordError> {
+    let mut reader = Reader::new(bytes);
+    let mut zigzag = 0_u64;
+    for index in 0..bytes_max {
+        let byte = reader.byte()?;
+        // Only one bit of the tenth byte fits in 64 bits.
+        if index == 9 && byte > 1 {
+            return Err(RecordError::Varint);
+        }
+        zigzag |= u64::from(byte & 0x7f) << (7 * index);
+        if byte & 0x80 == 0 {
+            return Ok((zigzag, reader.rest));
+        }
+    }
+    Err(RecordError::Varint)
 }
 
 /// Encoded size of `value` in bytes.
