@@ -37,11 +37,16 @@ impl<A> IoAllocator<A> {
     }
 }
 
-// SAFETY: every call is forwarded to the inner allocator. `Self::layout` is a pure function, so a
-// block is deallocated with the layout that it was allocated with.
 #[allow(unsafe_code)]
-unsafe impl<A: GlobalAlloc> GlobalAlloc for IoAllocator<A> {
-    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+impl<A: GlobalAlloc> IoAllocator<A> {
+    /// Whether a call needs nothing but the inner allocator.
+    fn is_ordinary(layout: Layout) -> bool {
+        layout.size() < BLOCK_BYTES_MIN && !cost::is_counting()
+    }
+
+    #[cold]
+    #[inline(never)]
+    unsafe fn allocate_unusual(&self, layout: Layout) -> *mut u8 {
         cost::count_allocation(layout.size());
         // SAFETY: the caller's guarantees also hold for the more strictly aligned layout.
         let block = unsafe { self.0.alloc(Self::layout(layout)) };
@@ -53,10 +58,35 @@ unsafe impl<A: GlobalAlloc> GlobalAlloc for IoAllocator<A> {
         block
     }
 
-    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+    #[cold]
+    #[inline(never)]
+    unsafe fn release_unusual(&self, block: *mut u8, layout: Layout) {
         cost::count_release(layout.size());
         // SAFETY: the block was allocated with this layout.
         unsafe { self.0.dealloc(block, Self::layout(layout)) }
+    }
+}
+
+// SAFETY: every call is forwarded to the inner allocator. `Self::layout` is a pure function, so a
+// block is deallocated with the layout that it was allocated with.
+#[allow(unsafe_code)]
+unsafe impl<A: GlobalAlloc> GlobalAlloc for IoAllocator<A> {
+    unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if !Self::is_ordinary(layout) {
+            // SAFETY: the caller's guarantees are those of this function.
+            return unsafe { self.allocate_unusual(layout) };
+        }
+        // SAFETY: as above.
+        unsafe { self.0.alloc(layout) }
+    }
+
+    unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
+        if !Self::is_ordinary(layout) {
+            // SAFETY: the block was allocated with this layout.
+            return unsafe { self.release_unusual(block, layout) };
+        }
+        // SAFETY: as above.
+        unsafe { self.0.dealloc(block, layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {

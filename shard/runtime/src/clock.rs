@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::sync::OnceLock;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use corelog_base::time::{ClusterTime, Monotonic, Now, Wall};
 
@@ -33,10 +32,7 @@ pub(super) fn monotonic_ns() -> u64 {
 
 /// The clocks of the system. The wall time is zero if the clock is set before the Unix epoch.
 pub fn system() -> Now {
-    let since_epoch = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
-    let wall_us = u64::try_from(since_epoch.as_micros()).unwrap_or(u64::MAX);
+    let wall_us = read_ns(libc::CLOCK_REALTIME) / 1_000;
     let wall = Wall(wall_us.saturating_add_signed(wall_shift_us()) / 1_000);
     Now::new(monotonic(), wall)
 }
@@ -71,7 +67,11 @@ pub fn wall() -> Wall {
 /// Like [`wall`], but includes a sleep that the cluster time has yet to follow. A delay that starts at this time is not cut
 /// short when it does.
 pub fn wall_after_sleep() -> Wall {
-    let system = system();
+    correct_after_sleep(system())
+}
+
+/// The value of [`wall_after_sleep`] for a recent result of [`system`].
+pub fn correct_after_sleep(system: Now) -> Wall {
     let Some(time) = CLUSTER_TIME.get() else {
         return system.wall;
     };
@@ -122,5 +122,9 @@ fn read_ns(clock: libc::clockid_t) -> u64 {
     // SAFETY: the pointer refers to a valid `timespec`. The call cannot fail for these clocks, and
     // a failure would leave it zeroed.
     unsafe { libc::clock_gettime(clock, &raw mut time) };
-    time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
+    u64::try_from(time.tv_sec).map_or(0, |seconds| {
+        seconds
+            .wrapping_mul(1_000_000_000)
+            .wrapping_add(time.tv_nsec as u64)
+    })
 }

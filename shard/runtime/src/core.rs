@@ -17,7 +17,7 @@ use crate::{blocking_pool, ring, running_task, test_clock};
 
 pub use crate::blocking_pool::blocking;
 pub use crate::reactor::CoreOptions;
-pub use crate::tasks::yield_now;
+pub use crate::tasks::{end_stage, yield_now};
 
 /// The stack of a core. An unoptimized build copies a handler's future at each level of calls, which
 /// comes close to the default of 2 MiB. Untouched pages use no memory.

@@ -108,3 +108,9 @@ pub(super) fn count_poll<T>(poll: impl FnOnce() -> T) -> T {
     counters.poll_work_max.fetch_max(work, Relaxed);
     output
 }
+
+/// Whether [`count_into`] was called.
+#[inline]
+pub(super) fn is_counting() -> bool {
+    COUNTERS.get().is_some()
+}

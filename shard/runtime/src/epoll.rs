@@ -5,7 +5,8 @@
 //! 2. A socket is armed only while it has a waiter, and its waiters keep it open. An event therefore never refers to a
 //!    reused descriptor.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
+use std::collections::hash_map::{Entry, HashMap};
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::rc::Rc;
@@ -23,7 +24,10 @@ const EVENTS_PER_CALL: usize = 256;
 /// An epoll instance. The operation table of the core bounds its collections.
 pub(super) struct Epoll {
     descriptor: OwnedFd,
-    sockets: HashMap<RawFd, Registration>,
+    /// Fixed seeds are safe because the kernel chooses the keys.
+    sockets: HashMap<RawFd, Registration, ahash::RandomState>,
+    /// The emptied lists of waiters.
+    spare: Vec<Vec<(u64, EventFlags)>>,
     events: Vec<Event>,
     completions: VecDeque<(u64, i32)>,
 }
@@ -38,7 +42,8 @@ impl Epoll {
     pub(super) fn new() -> io::Result<Self> {
         Ok(Self {
             descriptor: epoll::create(CreateFlags::CLOEXEC)?,
-            sockets: HashMap::new(),
+            sockets: HashMap::with_hasher(ahash::RandomState::with_seeds(1, 2, 3, 4)),
+            spare: Vec::new(),
             events: Vec::with_capacity(EVENTS_PER_CALL),
             completions: VecDeque::new(),
         })
@@ -51,15 +56,18 @@ impl Epoll {
 
     /// Starts a wait for `POLLIN`, `POLLOUT` or `POLLRDHUP`, identified by `token`.
     pub(super) fn register(&mut self, token: u64, socket: &Rc<Socket>, events: libc::c_short) {
-        let existing = self.sockets.remove(&socket.as_raw_fd());
-        let mut registration = existing.unwrap_or_else(|| Registration {
-            socket: Rc::clone(socket),
-            waiters: Vec::new(),
-        });
-        registration
-            .waiters
-            .push((token, EventFlags::from_bits_retain(events as u32)));
-        self.arm(registration);
+        let mut entry = match self.sockets.entry(socket.as_raw_fd()) {
+            Entry::Occupied(entry) => entry,
+            vacant => vacant.insert_entry(Registration {
+                socket: Rc::clone(socket),
+                waiters: self.spare.pop().unwrap_or_default(),
+            }),
+        };
+        let interest = EventFlags::from_bits_retain(events as u32);
+        entry.get_mut().waiters.push((token, interest));
+        if !entry.get().arm(&self.descriptor, &mut self.completions) {
+            entry.remove();
+        }
     }
 
     /// Completes a wait with `ECANCELED`. Does nothing if the wait is not pending here.
@@ -134,29 +142,33 @@ impl Epoll {
             .extract_if(.., |(token, interest)| selects(*token, *interest));
         self.completions
             .extend(selected.map(|(token, _)| (token, result)));
-        if !registration.waiters.is_empty() {
-            self.arm(registration);
+        if registration.waiters.is_empty() {
+            if self.spare.len() < EVENTS_PER_CALL {
+                self.spare.push(registration.waiters);
+            }
+        } else if registration.arm(&self.descriptor, &mut self.completions) {
+            self.sockets.insert(descriptor, registration);
         }
     }
+}
 
-    fn arm(&mut self, registration: Registration) {
-        let socket = &*registration.socket;
-        let waiters = registration.waiters.iter();
+impl Registration {
+    /// Returns whether the socket is armed. Otherwise its waiters are completed with the error.
+    fn arm(&self, epoll: &OwnedFd, completions: &mut VecDeque<(u64, i32)>) -> bool {
+        let socket = &*self.socket;
+        let waiters = self.waiters.iter();
         let flags = waiters
             .clone()
             .fold(EventFlags::ONESHOT, |all, (_, interest)| all | *interest);
-        let descriptor = socket.as_raw_fd();
-        let data = EventData::new_u64(descriptor as u64);
+        let data = EventData::new_u64(socket.as_raw_fd() as u64);
         // A socket stays in the kernel's set, disarmed, between waits.
-        let armed = match epoll::modify(&self.descriptor, socket, data, flags) {
-            Err(Errno::NOENT) => epoll::add(&self.descriptor, socket, data, flags),
+        let armed = match epoll::modify(epoll, socket, data, flags) {
+            Err(Errno::NOENT) => epoll::add(epoll, socket, data, flags),
             result => result,
         };
-        match armed {
-            Ok(()) => drop(self.sockets.insert(descriptor, registration)),
-            Err(error) => self
-                .completions
-                .extend(waiters.map(|(token, _)| (*token, -error.raw_os_error()))),
+        if let Err(error) = armed {
+            completions.extend(waiters.map(|(token, _)| (*token, -error.raw_os_error())));
         }
+        armed.is_ok()
     }
 }

@@ -62,8 +62,8 @@ pub use backend::IoBackend;
 pub use blocking_pool::DrivePools;
 pub use buffer::{BLOCK_BYTES, DirectBuffer};
 pub use core::{
-    CoreHandle, CoreOptions, Task, blocking, run_core, sleep, spawn_background, spawn_local,
-    timeout, yield_now,
+    CoreHandle, CoreOptions, Task, blocking, end_stage, run_core, sleep, spawn_background,
+    spawn_local, timeout, yield_now,
 };
 pub use direct_io::{DirectIoAlignment, probe_direct_io};
 pub use directory::nearest_existing_directory;
@@ -75,5 +75,6 @@ pub use ring::{active_backend, isolate_drives};
 pub use socket::SegmentCounters;
 pub use stream::Stream;
 pub use tcp::{Accepted, BoundAddress, Connector, Listener, SocketOptions};
+pub use timers::Sleep;
 pub use tls::advance_handshake;
 pub use worker::{Worker, WorkerBusy};

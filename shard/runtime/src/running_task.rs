@@ -18,15 +18,19 @@ thread_local! {
     static SLICE: Cell<Option<TimeSlice>> = const { Cell::new(None) };
     /// The entries counted in the current poll.
     static ENTRIES: Cell<usize> = const { Cell::new(0) };
+    /// Whether the current poll ends at the end of a stage.
+    pub(super) static HAS_ENDED_STAGE: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Moves the running task to a tenant, starting with the current poll. Tasks that it spawns do not
 /// inherit the tenant.
+#[inline]
 pub fn assign(share: Share) {
     OWNER.set(share);
 }
 
 /// The owner of the running task.
+#[inline]
 pub fn current() -> Share {
     OWNER.get()
 }
@@ -38,10 +42,12 @@ pub fn charge_to(share: Share) {
 }
 
 /// Whether the running task competes with those of other tenants.
+#[inline]
 pub(super) fn is_contended() -> bool {
     SLICE.get().is_some_and(|slice| slice.is_contended)
 }
 
+#[inline]
 pub(super) fn is_yield_due() -> bool {
     SLICE
         .get()
@@ -57,6 +63,7 @@ pub(super) fn run_as(
     OWNER.set(owner);
     PAYER.set(None);
     ENTRIES.set(0);
+    HAS_ENDED_STAGE.set(false);
     SLICE.set(Some(slice));
     poll();
     SLICE.set(None);

@@ -57,6 +57,7 @@ impl Stream {
     }
 
     /// The peer's address.
+    #[inline]
     pub fn peer_address(&self) -> SocketAddr {
         self.peer
     }
@@ -91,6 +92,7 @@ impl Stream {
     }
 
     /// Whether the connection uses TLS.
+    #[inline]
     pub fn is_tls(&self) -> bool {
         self.tls.is_some()
     }
@@ -297,7 +299,7 @@ impl Stream {
 
     /// The polling version of [`Stream::read`].
     #[allow(unsafe_code)]
-    pub(super) fn poll_read(
+    pub fn poll_read(
         &self,
         context: &mut Context<'_>,
         buffer: &mut [u8],
@@ -349,6 +351,9 @@ impl Stream {
         context: &mut Context<'_>,
         parts: &[Bytes],
     ) -> Poll<io::Result<usize>> {
+        if let [only] = parts {
+            return self.poll_write(context, &only[..only.len().min(BYTES_PER_YIELD)]);
+        }
         let slices = prefix(parts, BYTES_PER_YIELD);
         self.poll_write_slices(context, &slices)
     }

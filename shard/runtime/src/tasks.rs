@@ -3,7 +3,8 @@
 //! Invariants:
 //! 1. A task runs and is dropped on the core that spawned it.
 //! 2. A reactor iteration runs only the tasks that were ready at its start, so the reactor checks
-//!    for completions and remote wakeups before a newly woken task runs ([`yield_now`]).
+//!    for completions and remote wakeups before a newly woken task runs ([`yield_now`]). Only [`end_stage`]
+//!    continues a task in the same iteration.
 //! 3. No wakeup is lost: a core sets `is_asleep` before its final check of the remote queue, and a
 //!    waker reads the flag after it has queued the task.
 
@@ -334,6 +335,10 @@ fn run_foreground() -> Option<u64> {
         {
             task.owner = new_owner;
         }
+        // A task that wakes itself is queued after its poll, and so after all those that it has woken.
+        if running_task::HAS_ENDED_STAGE.get() {
+            scheduler.foreground.resume_last();
+        }
         let share = payer.unwrap_or(new_owner);
         let end_ns = clock::monotonic_ns();
         scheduler.foreground.finish(share, payer.is_none(), end_ns);
@@ -384,4 +389,13 @@ pub async fn yield_now() {
         Poll::Pending
     })
     .await;
+}
+
+/// Lets the other ready tasks run first, without waiting for the reactor. Tasks that do the same work then pass through each
+/// of its stages together, and find the stage's code in the instruction cache. Returns at once if no other task is ready.
+pub async fn end_stage() {
+    if with_run_queue(|queue| queue.has_followers()) == Some(true) {
+        running_task::HAS_ENDED_STAGE.set(true);
+        yield_now().await;
+    }
 }

@@ -60,24 +60,26 @@ pub(super) fn fire(now_us: u64) {
 
 /// A future that completes at a deadline.
 #[derive(Debug)]
-pub(super) struct Sleep {
+pub struct Sleep {
     deadline_us: u64,
-    id: Option<u64>,
+    /// Its id in the table of timers, and the waker there.
+    registration: Option<(u64, Waker)>,
     _thread: ThreadBound,
 }
 
 impl Sleep {
-    pub(super) fn new(duration: Duration) -> Self {
+    /// Starts a timer that expires after `duration`.
+    pub fn new(duration: Duration) -> Self {
         let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         Self {
             deadline_us: clock::monotonic().0.saturating_add(micros),
-            id: None,
+            registration: None,
             _thread: PhantomData,
         }
     }
 
     fn deregister(&mut self) {
-        if let Some(id) = self.id.take() {
+        if let Some((id, _)) = self.registration.take() {
             let key = (self.deadline_us, id);
             // The timer table may already be destroyed during thread exit.
             let waker = TIMERS.try_with(|timers| timers.borrow_mut().waiting.remove(&key));
@@ -94,19 +96,17 @@ impl Future for Sleep {
             self.deregister();
             return Poll::Ready(());
         }
-        let deadline_us = self.deadline_us;
-        let replaced = TIMERS.with_borrow_mut(|timers| {
-            let id = *self.id.get_or_insert_with(|| {
+        let id = match &self.registration {
+            Some((_, waker)) if waker.will_wake(context.waker()) => return Poll::Pending,
+            Some((id, _)) => *id,
+            None => TIMERS.with_borrow_mut(|timers| {
                 timers.last_id += 1;
                 timers.last_id
-            });
-            let registered = timers.waiting.get(&(deadline_us, id));
-            if registered.is_some_and(|registered| registered.will_wake(context.waker())) {
-                return None;
-            }
-            let waker = context.waker().clone();
-            timers.waiting.insert((deadline_us, id), waker)
-        });
+            }),
+        };
+        let (key, waker) = ((self.deadline_us, id), context.waker());
+        self.registration = Some((id, waker.clone()));
+        let replaced = TIMERS.with_borrow_mut(|timers| timers.waiting.insert(key, waker.clone()));
         drop(replaced);
         Poll::Pending
     }

@@ -4,7 +4,8 @@
 //! system tasks first, and then the tasks of tenants for one time slice, weighted by CPU time.
 //!
 //! Invariants:
-//! 1. An iteration runs only tasks that were ready at its start, and at least one if there is any.
+//! 1. An iteration runs only tasks that were ready at its start, and at least one if there is any. It runs a task
+//!    again only after [`RunQueue::resume_last`].
 //! 2. System tasks run in FIFO order, and cannot reduce the tenants' part of an iteration below half
 //!    unless [`TASKS_PER_ITERATION`] ends it or a tenant with credit was served.
 //! 3. Every task has a time slice and every iteration a time limit, even without contention, because
@@ -92,6 +93,16 @@ impl<T> RunQueue<T> {
     /// Queues a task for the next iteration.
     pub fn push(&mut self, task: T) {
         self.woken.push_back(task);
+    }
+
+    /// Whether more tasks follow the running one in this iteration, in FIFO order.
+    pub fn has_followers(&self) -> bool {
+        !self.fifo.is_empty() && !self.iteration.is_contended
+    }
+
+    /// Moves the task that was queued last to the end of this iteration.
+    pub fn resume_last(&mut self) {
+        self.fifo.extend(self.woken.pop_back());
     }
 
     /// Whether no task is ready.

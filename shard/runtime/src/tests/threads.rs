@@ -209,3 +209,29 @@ fn dropped_tasks_are_cancelled_and_detached_ones_run() {
         assert_eq!(ran.get(), 1);
     });
 }
+
+#[test]
+fn ready_tasks_pass_through_each_stage_together_and_before_a_task_that_yields() {
+    let order = on_a_core(|| async {
+        let order = Rc::new(std::cell::RefCell::new(String::new()));
+        let yielder = Rc::clone(&order);
+        let mut tasks = vec![spawn_local(async move {
+            yield_now().await;
+            yielder.borrow_mut().push('y');
+        })];
+        for _ in 0..3 {
+            let order = Rc::clone(&order);
+            tasks.push(spawn_local(async move {
+                for stage in ['1', '2'] {
+                    order.borrow_mut().push(stage);
+                    end_stage().await;
+                }
+            }));
+        }
+        for task in tasks {
+            task.await;
+        }
+        order.take()
+    });
+    assert_eq!(order, "111222y");
+}
