@@ -77,6 +77,7 @@ struct References {
 
 impl VerifiedBatches {
     /// The payloads that must be pinned before the batches are appended.
+    #[inline]
     pub fn references(&self) -> &[PayloadRef] {
         self.references
             .as_ref()
@@ -84,6 +85,7 @@ impl VerifiedBatches {
     }
 
     /// The topic of another cluster from which the batches were copied. They must then keep their offsets.
+    #[inline]
     pub fn mirror_source(&self) -> Option<TopicId> {
         self.mirror_source.as_deref().copied()
     }
@@ -115,16 +117,19 @@ impl VerifiedBatches {
     }
 
     /// The concatenated batches.
+    #[inline]
     pub fn bytes(&self) -> &Bytes {
         &self.bytes
     }
 
     /// The batches, in order.
+    #[inline]
     pub fn batches(&self) -> &[VerifiedBatch] {
         &self.batches
     }
 
     /// The total number of records. Only mirrored batches can occupy more offsets than that.
+    #[inline]
     pub fn record_count(&self) -> u64 {
         self.batches
             .iter()
@@ -133,6 +138,7 @@ impl VerifiedBatches {
     }
 
     /// The number of offsets that have no record.
+    #[inline]
     pub fn skipped_offsets(&self) -> u64 {
         let skipped = |batch: &VerifiedBatch| {
             i64::from(batch.header.last_offset_delta) + 1 - i64::from(batch.header.record_count)
@@ -142,6 +148,7 @@ impl VerifiedBatches {
 
     /// The producer and base sequence, if this is a single batch with a producer id. Idempotent
     /// producers send one batch per publish.
+    #[inline]
     pub fn start(&self) -> Option<BatchStart> {
         match &self.batches[..] {
             [only] => BatchStart::from_header(&only.header),
@@ -179,9 +186,6 @@ impl VerifiedBatches {
     /// # Errors
     /// [`Rejection::InvalidRecord`] if a peer has forwarded records that cannot be parsed.
     pub(crate) fn without(self, removed: &[RepeatedRecord]) -> Result<Self, Rejection> {
-        if removed.is_empty() {
-            return Ok(self);
-        }
         let mut removed = removed.iter().peekable();
         let mut budget_bytes = isize::MAX;
         let filtered = BatchFilter::new(&self.bytes, BATCH_BYTES_MAX).and_then(|mut filter| {
@@ -545,6 +549,7 @@ pub struct BatchValidator {
 
 impl BatchValidator {
     /// Creates a validator for `bytes`, the record batches published to one partition.
+    #[inline]
     pub fn new(bytes: Bytes, rules: PublishRules) -> Self {
         Self {
             bytes,
@@ -575,21 +580,25 @@ impl BatchValidator {
     }
 
     /// Also finds all invalid records of a batch that is rejected, up to `limit`.
+    #[inline]
     pub fn list_invalid_records(&mut self, limit: InvalidRecordLimit) {
         self.invalid_record_limit = limit;
     }
 
     /// The result of [`Self::list_invalid_records`], once the validation has failed.
+    #[inline]
     pub fn take_invalid_records(&mut self) -> Option<Box<InvalidRecords>> {
         self.invalid_records.take()
     }
 
     /// The result of [`Self::check_keys`], once the validation is done.
+    #[inline]
     pub fn key_check(&self) -> Option<KeyCheck> {
         self.keys.as_ref().map(KeyChecker::result)
     }
 
     /// The compression that the validated batches must have when they are stored, unless they can stay as they are.
+    #[inline]
     pub fn compression(&self) -> Option<Compression> {
         let restored = self
             .removed_codec
@@ -598,11 +607,13 @@ impl BatchValidator {
     }
 
     /// The bytes decompressed so far, including those of a batch that was rejected.
+    #[inline]
     pub fn decompressed_bytes(&self) -> usize {
         self.decompressed_bytes
     }
 
     /// Whether the validator holds part of a decompressed batch.
+    #[inline]
     pub fn is_decompressing(&self) -> bool {
         self.decompressor.is_some()
     }
@@ -661,14 +672,10 @@ impl BatchValidator {
             return Err(BatchError::BatchCount { batches_max }.into());
         }
         let start = self.checked_end;
-        let rest = self.bytes.slice(start..);
-        let declared_bytes = BatchHeader::parse(&rest)?.batch_bytes();
+        let declared_bytes = BatchHeader::parse(&self.bytes[start..])?.batch_bytes();
         // A truncated batch is passed on as it is, and fails the length check below.
-        let batch = if declared_bytes <= rest.len() {
-            rest.slice(..declared_bytes)
-        } else {
-            rest
-        };
+        let end = self.bytes.len().min(start + declared_bytes);
+        let batch = self.bytes.slice(start..end);
         let limits = BatchLimits {
             batch_bytes_max: self.rules.batch_bytes_max,
             ..BatchLimits::default()
@@ -681,13 +688,9 @@ impl BatchValidator {
         if batch_producer(&header).is_some_and(|producer| producer.id.is_outbox()) {
             return Err(Rejection::UnknownProducer.into());
         }
-        self.batches.push(VerifiedBatch {
-            header,
-            start,
-            end: start + batch.len(),
-        });
+        self.batches.push(VerifiedBatch { header, start, end });
         if header.codec()? == Codec::None {
-            self.validate_records(&batch.slice(corelog_batch::HEADER_BYTES..))
+            self.validate_records(&batch[corelog_batch::HEADER_BYTES..])
         } else {
             self.decompressor = Some(Decompressor::new(
                 &batch,
@@ -733,7 +736,7 @@ impl BatchValidator {
     }
 
     /// Like [`Self::accept_records`], but also lists the invalid records of a rejected batch.
-    fn validate_records(&mut self, body: &Bytes) -> Result<(), PublishRejection> {
+    fn validate_records(&mut self, body: &[u8]) -> Result<(), PublishRejection> {
         let Err(error) = self.accept_records(body) else {
             return Ok(());
         };
@@ -754,7 +757,7 @@ impl BatchValidator {
     /// Checks the records of the last batch, whose uncompressed body is `body`, and collects their
     /// payload references. A batch of a client is rewritten in `bytes` if it has uploads, relative delays or headers
     /// that only a broker may set.
-    fn accept_records(&mut self, body: &Bytes) -> Result<(), PublishRejection> {
+    fn accept_records(&mut self, body: &[u8]) -> Result<(), PublishRejection> {
         let Some(batch) = self.batches.last_mut() else {
             return Err(Rejection::InvalidRecord.into());
         };

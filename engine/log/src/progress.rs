@@ -146,6 +146,8 @@ pub struct Appended {
     pub append_time_ms: u64,
     /// The batches with offset and epoch set, for the tail cache.
     pub bytes: Bytes,
+    /// Their positions in `bytes`. The headers are those that were passed in, without the offset and the epoch.
+    pub batches: Vec<crate::VerifiedBatch>,
 }
 
 /// Batches read from disk or memory.

@@ -105,6 +105,7 @@ impl Writer {
             end_offset: store.segments.end(),
             append_time_ms: store.segments.last_append_ms(),
             bytes,
+            batches: buffer.batches,
         }
     }
 

@@ -25,6 +25,7 @@ impl Image {
     }
 
     /// Whether the cluster has a tenant besides `default`. If not, no capacity needs to stay free.
+    #[inline]
     pub fn has_several_tenants(&self) -> bool {
         self.registry().tenants().nth(1).is_some()
     }

@@ -144,6 +144,15 @@ impl Subsystems {
         let mut peer_messages = 0_usize;
         for event in events {
             assert!(event.is_groupable(), "the event needs its own step");
+            if let Event::Request {
+                id,
+                request: Request::Publish(publish),
+            } = event
+            {
+                self.on_publish(id, publish, cx);
+                self.deliver_events(cx);
+                continue;
+            }
             // A follower drops the appends that overflow its queue.
             if matches!(event, Event::Peer(_)) {
                 peer_messages += 1;
@@ -323,6 +332,7 @@ impl Subsystems {
     }
 
     /// The entry of every publish. It waits for its topic's partitioner if necessary, and then for any confirmations.
+    #[inline]
     fn on_publish(&mut self, id: RequestId, publish: Publish, cx: &mut CoreContext) {
         let partition = publish.partition;
         if !self.placements.concerns(&publish) {
@@ -354,6 +364,7 @@ impl Subsystems {
         }
     }
 
+    #[inline]
     fn append_or_hold(&mut self, id: RequestId, publish: Publish, cx: &mut CoreContext) {
         if self.held.must_hold(&publish, &self.partitions, cx.env) {
             let (held, to) = &mut self.held_writes();

@@ -67,7 +67,9 @@ impl ProducerAdmission {
             let repeated = self.deduplicate(&publish, replica, replica_count, &cx.env.image)?;
             replica.append_as_leader(publish.batches, repeated, waiter, deadline, cx)?;
             // A duplicate of a committed batch completes immediately.
-            replica.complete_committed(cx);
+            if replica.has_committed_publishes() {
+                replica.complete_committed(cx);
+            }
             Ok(())
         });
         match result {

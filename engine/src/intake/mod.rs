@@ -11,7 +11,7 @@
 mod window;
 
 use alloc::collections::BTreeMap;
-use alloc::vec;
+
 use alloc::vec::Vec;
 
 use hashbrown::HashMap;
@@ -111,7 +111,7 @@ pub struct Intake<R> {
 /// The publishes of one tenant.
 #[derive(Debug)]
 struct Collector {
-    events: Vec<Event>,
+    publishes: Vec<(RequestId, Publish)>,
     bytes: usize,
     window: CommitWindow,
     /// The number of the first waiting group.
@@ -174,16 +174,14 @@ impl<R> Intake<R> {
             .window
             .observe(collector.unanswered_groups > 0, at);
         collector.unanswered_groups += 1;
-        let is_first = collector.events.is_empty();
+        let is_first = collector.publishes.is_empty();
         let mut has_large = false;
         for (index, publish) in (0..).zip(publishes) {
             let bytes = publish.batches.bytes().len();
             collector.bytes += bytes;
             has_large |= bytes >= LARGE_PUBLISH_BYTES;
-            collector.events.push(Event::Request {
-                id: RequestId(GROUP_FLAG | number << INDEX_BITS | index),
-                request: Request::Publish(publish),
-            });
+            let id = RequestId(GROUP_FLAG | number << INDEX_BITS | index);
+            collector.publishes.push((id, publish));
         }
         let limit = if is_contended {
             SHARED_STEP_MAX
@@ -192,7 +190,7 @@ impl<R> Intake<R> {
         };
         let is_due = has_large
             || collector.bytes >= limit.bytes
-            || collector.events.len() >= limit.publishes;
+            || collector.publishes.len() >= limit.publishes;
         let decision = if is_due {
             Decision::Handle
         } else if is_first {
@@ -209,7 +207,9 @@ impl<R> Intake<R> {
         let group = Group {
             tenant,
             recipient,
-            results: vec![Err(Rejection::RequestTimedOut); count],
+            results: (0..count)
+                .map(|_| Err(Rejection::RequestTimedOut))
+                .collect(),
             missing: count,
             collection_us: window_end.map_or(0, |end| StageTimes::elapsed_us(at, end)),
         };
@@ -220,7 +220,7 @@ impl<R> Intake<R> {
     /// Ends a window. Returns the tenant whose publishes are now due, or `None` if they were taken earlier.
     pub fn close(&mut self, id: WindowId) -> Option<TenantId> {
         let collector = self.tenants.get_mut(&id.tenant)?;
-        let is_open = collector.window_number == id.number && !collector.events.is_empty();
+        let is_open = collector.window_number == id.number && !collector.publishes.is_empty();
         is_open.then(|| {
             collector.window.close();
             id.tenant
@@ -233,18 +233,24 @@ impl<R> Intake<R> {
             return None;
         }
         let mut tenants = self.tenants.iter();
-        tenants.find_map(|(tenant, collector)| (!collector.events.is_empty()).then_some(*tenant))
+        tenants.find_map(|(tenant, collector)| (!collector.publishes.is_empty()).then_some(*tenant))
     }
 
     /// Removes the waiting publishes of a tenant, for [`CoreState::step_all`](crate::core_state::CoreState::step_all).
     pub fn take(&mut self, tenant: TenantId) -> impl Iterator<Item = Event> {
         let collector = self.tenants.get_mut(&tenant);
-        let events = collector.map(|collector| {
-            self.waiting -= collector.events.len();
+        let publishes = collector.map(|collector| {
+            self.waiting -= collector.publishes.len();
             collector.bytes = 0;
-            collector.events.drain(..)
+            collector.publishes.drain(..)
         });
-        events.into_iter().flatten()
+        publishes
+            .into_iter()
+            .flatten()
+            .map(|(id, publish)| Event::Request {
+                id,
+                request: Request::Publish(publish),
+            })
     }
 
     /// Whether [`Intake::add`] has assigned this id. The ids of other requests must not have their highest bit set.
@@ -297,7 +303,7 @@ impl<R> Intake<R> {
 impl Collector {
     fn new(width_us: u64) -> Self {
         Self {
-            events: Vec::new(),
+            publishes: Vec::new(),
             bytes: 0,
             window: CommitWindow::new(width_us),
             window_number: 0,

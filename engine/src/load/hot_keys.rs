@@ -160,19 +160,20 @@ impl KeySketch {
         let prefix = &key[..key.len().min(KEY_PREFIX_BYTES_MAX)];
         let is_same =
             |counter: &Counter| counter.fingerprint == fingerprint && counter.prefix == prefix;
-        if self.counters.len() < COUNTERS_MAX && !self.counters.iter().any(is_same) {
-            self.counters.push(Counter::default());
-        }
-        let counters = self.counters.iter_mut();
-        let Some(counter) = counters.min_by_key(|counter| (!is_same(counter), counter.rank)) else {
-            return;
-        };
-        if !is_same(counter) {
+        let index = self.counters.iter().position(is_same).unwrap_or_else(|| {
+            if self.counters.len() < COUNTERS_MAX {
+                self.counters.push(Counter::default());
+            }
+            let counters = self.counters.iter_mut().enumerate();
+            let lowest = counters.min_by_key(|(_, counter)| counter.rank);
+            let (index, counter) = lowest.expect("a sketch has no counter");
             counter.fingerprint = fingerprint;
             counter.traffic = Traffic::default();
             counter.samples = 0;
             prefix.clone_into(&mut counter.prefix);
-        }
+            index
+        });
+        let counter = &mut self.counters[index];
         counter.rank = counter.rank.saturating_add(traffic.load());
         counter.traffic.add(traffic);
         counter.samples = counter.samples.saturating_add(1);

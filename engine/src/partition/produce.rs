@@ -148,7 +148,7 @@ impl Publishes {
         }
     }
 
-    /// Whether a publish is committed but still waits, which only `min.insync.replicas` causes.
+    /// Whether a publish is committed but still waits. Between steps, only `min.insync.replicas` causes that.
     pub fn has_committed_waiting(&self, store: &Store) -> bool {
         self.pending
             .front()
@@ -180,7 +180,7 @@ impl Publishes {
     pub fn accept(
         &mut self,
         store: &mut Store,
-        batches: VerifiedBatches,
+        mut batches: VerifiedBatches,
         repeated: Vec<RepeatedRecord>,
         waiter: Waiter,
         deadline: Monotonic,
@@ -212,7 +212,9 @@ impl Publishes {
                 if staged > STAGED_BYTES_PER_PARTITION_MAX as u64 {
                     return Err(Rejection::Overloaded);
                 }
-                let batches = batches.without(&repeated)?;
+                if !repeated.is_empty() {
+                    batches = batches.without(&repeated)?;
+                }
                 let (first, append_time_ms) = store.append(batches, self.timestamp_type, cx);
                 (first, store.log.end(), append_time_ms)
             }
@@ -240,8 +242,12 @@ impl Publishes {
             published,
         };
         // A duplicate ends where its original does, which can be before the publishes that are already waiting.
-        let index = self.pending.partition_point(|publish| publish.end <= end);
-        self.pending.insert(index, pending);
+        if self.pending.back().is_none_or(|last| last.end <= end) {
+            self.pending.push_back(pending);
+        } else {
+            let index = self.pending.partition_point(|publish| publish.end <= end);
+            self.pending.insert(index, pending);
+        }
         Ok(())
     }
 
@@ -271,7 +277,10 @@ impl Publishes {
                 index += 1;
             } else {
                 pending.complete(store.partition, Ok(()), cx);
-                self.pending.remove(index);
+                match index {
+                    0 => self.pending.pop_front(),
+                    _ => self.pending.remove(index),
+                };
             }
         }
     }

@@ -113,12 +113,15 @@ impl Replica {
             return Err(Rejection::NotLeader);
         }
         self.start_if_deferred(cx);
+        let was_idle = self.publishes.is_empty();
         self.publishes
             .accept(&mut self.store, batches, repeated, waiter, deadline, cx)?;
         if !self.is_unreplicated() {
             cx.scheduler.mark_dirty(self.store.partition);
         }
-        cx.scheduler.set_waiting(self.store.partition, true);
+        if was_idle {
+            cx.scheduler.set_waiting(self.store.partition, true);
+        }
         cx.peer_reads.on_publish(cx.now);
         cx.counters.publishes += 1;
         Ok(())
@@ -170,6 +173,11 @@ impl Replica {
         self.final_rejections.expire(&self.role, cx);
         self.advance_deletions(cx);
         self.clear_waiting_if_idle(cx);
+    }
+
+    /// Whether [`Self::complete_committed`] may have work to do.
+    pub(crate) fn has_committed_publishes(&self) -> bool {
+        self.publishes.has_committed_waiting(&self.store)
     }
 
     fn clear_waiting_if_idle(&self, cx: &mut Context) {

@@ -86,14 +86,17 @@ pub(crate) struct Scheduler {
 }
 
 impl Scheduler {
+    #[inline]
     pub(super) fn notify(&mut self, id: PartitionId, event: PartitionEvent) {
         self.events.push_back((id, event));
     }
 
+    #[inline]
     pub fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
+    #[inline]
     pub fn next_event(&mut self) -> Option<(PartitionId, PartitionEvent)> {
         self.events.pop_front()
     }

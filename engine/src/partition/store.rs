@@ -404,17 +404,16 @@ impl Store {
         );
         self.note_segment_start(appended.first_offset);
         let mut first = appended.first_offset;
-        let mut tail_bytes = 0;
-        for batch in corelog_batch::batches(appended.bytes) {
-            let (header, bytes) = batch.expect("an appended batch is invalid");
-            let end = first.plus(u64::from(header.last_offset_delta.unsigned_abs()) + 1);
-            tail_bytes += bytes.len();
+        let mut rest = appended.bytes;
+        let tail_bytes = rest.len();
+        for batch in appended.batches {
+            let end = first.plus(u64::from(batch.header.last_offset_delta.unsigned_abs()) + 1);
+            let bytes = rest.split_to(batch.end - batch.start);
             self.tail.push(first, end, bytes, cx.memory);
             first = end;
         }
-        assert_eq!(
-            first,
-            self.log.end(),
+        assert!(
+            first == self.log.end() && rest.is_empty(),
             "the tail cache does not end at the log end offset"
         );
         self.notify_cached(tail_bytes, cx);

@@ -107,6 +107,10 @@ impl AppendOrder {
     }
 
     fn search(&self, key: LastAppend) -> Result<usize, usize> {
+        // Producers that take turns are found at the front.
+        if self.first() == Some(key) {
+            return Ok(0);
+        }
         self.entries.binary_search_by(|entry| entry.key.cmp(&key))
     }
 

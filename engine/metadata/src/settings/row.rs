@@ -26,6 +26,7 @@ pub(super) trait Value<'a>: Sized {
 
 impl Domain {
     /// Converts a normalized value, or the default. A test checks that the type of each row holds its whole domain.
+    #[inline(always)]
     pub(super) fn read<'a, T: Value<'a>>(self, stored: Option<&'a str>) -> T {
         let value = match (self, stored) {
             (Self::Integer { default, .. }, None) => T::from_integer(default),
@@ -125,6 +126,7 @@ macro_rules! rows {
             }
 
             /// The valid values.
+            #[inline(always)]
             pub const fn domain(self) -> Domain {
                 match self { $(Self::$variant => $domain,)* }
             }

@@ -166,8 +166,13 @@ pub struct CleanupPolicy {
 }
 
 impl Value<'_> for CleanupPolicy {
+    #[inline]
     fn from_text(text: &str) -> Option<Self> {
-        let has = |policy| list_items(text).any(|listed| listed == policy);
+        // Every publish reads this setting, and nearly every topic has a single policy.
+        let has = |policy| match text {
+            "delete" | "compact" => text == policy,
+            _ => list_items(text).any(|listed| listed == policy),
+        };
         let (deletes, compacts) = (has("delete"), has("compact"));
         Some(Self { deletes, compacts })
     }
