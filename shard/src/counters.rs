@@ -3,7 +3,7 @@
 //! Invariant: the set of counters is fixed, so client input cannot increase the cardinality of
 //! `/metrics`.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
 use corelog_control::transport::Outcome;
@@ -279,19 +279,46 @@ impl PastEndOutcome {
 pub type CounterValues = BTreeMap<Counter, u64>;
 
 /// The counters of one core.
-#[derive(Debug, Default)]
-pub struct ShardCounters(RefCell<CounterValues>);
+#[derive(Debug)]
+pub struct ShardCounters {
+    values: RefCell<CounterValues>,
+    /// The counters that every request changes need no search. These are the name and the count for each API key.
+    kafka_requests: [Cell<(&'static str, u64)>; 128],
+    anonymous_requests: Cell<u64>,
+}
+
+impl Default for ShardCounters {
+    fn default() -> Self {
+        Self {
+            values: RefCell::default(),
+            kafka_requests: [const { Cell::new(("", 0)) }; _],
+            anonymous_requests: Cell::new(0),
+        }
+    }
+}
 
 impl ShardCounters {
     /// Adds one to `counter`.
     #[inline]
     pub fn increment(&self, counter: Counter) {
-        self.add(counter, 1);
+        match counter {
+            Counter::AnonymousRequest => self.anonymous_requests.update(|count| count + 1),
+            _ => self.add(counter, 1),
+        }
+    }
+
+    /// Adds one to the [`Counter::KafkaRequest`] of the API with this key and name.
+    #[inline]
+    pub fn count_kafka_request(&self, key: i16, name: &'static str) {
+        match self.kafka_requests.get(usize::from(key.cast_unsigned())) {
+            Some(counter) => counter.update(|(_, count)| (name, count + 1)),
+            None => self.add(Counter::KafkaRequest(name), 1),
+        }
     }
 
     /// Adds `amount` to `counter`.
     pub fn add(&self, counter: Counter, amount: u64) {
-        *self.0.borrow_mut().entry(counter).or_default() += amount;
+        *self.values.borrow_mut().entry(counter).or_default() += amount;
     }
 
     /// Counts an admission rejection.
@@ -301,6 +328,13 @@ impl ShardCounters {
 
     /// Returns a copy of the current values.
     pub fn snapshot(&self) -> CounterValues {
-        self.0.borrow().clone()
+        let mut values = self.values.borrow().clone();
+        let requests = self.kafka_requests.iter().map(Cell::get);
+        let requests = requests.map(|(name, count)| (Counter::KafkaRequest(name), count));
+        let anonymous = (Counter::AnonymousRequest, self.anonymous_requests.get());
+        for (counter, count) in requests.chain([anonymous]).filter(|(_, count)| *count > 0) {
+            *values.entry(counter).or_default() += count;
+        }
+        values
     }
 }

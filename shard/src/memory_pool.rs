@@ -164,6 +164,9 @@ impl MemoryPool {
 
     /// The ticket needs no more bytes: it leaves the queue and gives up its overdraft.
     pub fn finish(&mut self, ticket: Ticket) {
+        if self.queues.is_empty() && self.overdrafts.is_empty() {
+            return;
+        }
         self.dequeue(ticket);
         self.overdrafts.retain(|holder| *holder != ticket);
         self.wake();

@@ -230,11 +230,13 @@ impl Shard {
     }
 
     /// The index of this core.
+    #[inline]
     pub fn core(&self) -> CoreIndex {
         self.context.core
     }
 
     /// The settings for client connections.
+    #[inline]
     pub fn settings(&self) -> &ResolvedSettings {
         &self.context.settings
     }
@@ -278,6 +280,7 @@ impl Shard {
     }
 
     /// Whether the image may be missing revocations, because the control lease has ended.
+    #[inline]
     pub fn has_stale_credentials(&self) -> bool {
         self.context.settings.peers.is_some()
             && self.context.state.borrow().has_stale_metadata()
@@ -295,17 +298,20 @@ impl Shard {
     }
 
     /// Whether the controller has found this broker's disk hung. The image then stays at an earlier state.
+    #[inline]
     pub fn has_hung_disk(&self) -> bool {
         let (view, _) = &*self.cluster_view.borrow();
         view.demoted.get(&self.settings().broker) == Some(&DemotionCause::HungDisk)
     }
 
     /// The best level of free space among the broker's drives.
+    #[inline]
     pub fn disk_level(&self) -> DiskLevel {
         self.context.state.borrow().disk_level()
     }
 
     /// Whether the core has stopped accepting work.
+    #[inline]
     pub fn is_stopping(&self) -> bool {
         self.context.is_stopping()
     }

@@ -64,44 +64,65 @@ impl ProducePlan {
     /// # Errors
     /// [`DecodeError`] if the body is malformed.
     pub fn decode(body: Bytes, version: i16) -> Result<Self, DecodeError> {
-        let request = ProduceView::decode(body, version, DecodeLimits::REQUEST)?;
-        let mut plan = Self {
-            acks: request.acks,
-            timeout_ms: effective_timeout_ms(request.acks, request.timeout_ms),
-            transaction: request.transactional_id.as_ref().map(|id| TransactionRef {
-                id: id.to_string(),
-                protocol: super::transactions::protocol(ApiKey::Produce, version),
-            }),
-            topics: Vec::with_capacity(1),
-            partitions: Vec::with_capacity(request.partitions_len()),
+        Ok(Self::decode_within(body, version, DecodeLimits::REQUEST)?.0)
+    }
+
+    /// Decodes a body that has not been measured. Returns `None` if it has more than `entries_max` entries, or if a
+    /// measurement could reject it.
+    pub fn decode_small(body: Bytes, version: i16, entries_max: usize) -> Option<Self> {
+        let limits = DecodeLimits {
+            elements_total_max: entries_max,
+            ..DecodeLimits::REQUEST
         };
+        let (plan, string_bytes_max) = Self::decode_within(body, version, limits).ok()?;
+        (string_bytes_max <= corelog_wire::NAME_BYTES_MAX).then_some(plan)
+    }
+
+    /// Also returns the length of the longest string.
+    fn decode_within(
+        body: Bytes,
+        version: i16,
+        limits: DecodeLimits,
+    ) -> Result<(Self, usize), DecodeError> {
+        let mut topics = Vec::with_capacity(1);
+        let mut partitions = Vec::new();
         let uses_topic_ids = version >= TOPIC_IDS_MIN_VERSION;
-        for partition in request.partitions() {
-            let is_same_topic = plan
-                .topics
-                .last()
-                .is_some_and(|last| matches_topic(last, &partition, uses_topic_ids));
-            if !is_same_topic {
-                let key = TopicKey::new(&partition.topic_name, partition.topic_id, uses_topic_ids);
-                plan.topics.push(key);
+        let request = ProduceView::decode(body, version, limits, |partition| {
+            let is_same = |last| matches_topic(last, &partition, uses_topic_ids);
+            if !topics.last().is_some_and(is_same) {
+                if topics.is_empty() {
+                    partitions = Vec::with_capacity(1 + partition.following);
+                }
+                let (name, id) = (partition.topic_name, partition.topic_id);
+                topics.push(TopicKey::new(name, id, uses_topic_ids));
             }
-            plan.partitions.push(PlannedPartition {
-                topic: plan.topics.len() - 1,
+            partitions.push(PlannedPartition {
+                topic: topics.len() - 1,
                 index: partition.index,
                 records: partition.records,
             });
-        }
-        Ok(plan)
+        })?;
+        let plan = Self {
+            acks: request.acks,
+            timeout_ms: effective_timeout_ms(request.acks, request.timeout_ms),
+            transaction: request.transactional_id.map(|id| TransactionRef {
+                id: id.to_string(),
+                protocol: super::transactions::protocol(ApiKey::Produce, version),
+            }),
+            topics,
+            partitions,
+        };
+        Ok((plan, request.string_bytes_max))
     }
 }
 
 fn matches_topic(
     key: &TopicKey,
-    partition: &corelog_wire::ProducePartition,
+    partition: &corelog_wire::ProducePartition<'_>,
     uses_topic_ids: bool,
 ) -> bool {
     match key {
-        TopicKey::Name(name) => !uses_topic_ids && *name == partition.topic_name,
+        TopicKey::Name(name) => !uses_topic_ids && name == partition.topic_name,
         TopicKey::Id(id) => uses_topic_ids && *id.bytes() == partition.topic_id.0,
     }
 }
@@ -120,6 +141,7 @@ fn effective_timeout_ms(acks: i16, timeout_ms: i32) -> u64 {
 /// # Errors
 /// - [`Rejection::UnsupportedForMessageFormat`]: message sets older than format 2;
 /// - [`Rejection::UnsupportedCompressionType`]: zstd below version 7.
+#[inline]
 pub fn check_records(records: &[u8], version: i16) -> Result<(), Rejection> {
     if records.get(MAGIC_POSITION).is_some_and(|magic| *magic < 2) {
         return Err(Rejection::UnsupportedForMessageFormat);
@@ -134,6 +156,7 @@ pub fn check_records(records: &[u8], version: i16) -> Result<(), Rejection> {
 }
 
 /// Builds the result for a partition that stored the batch.
+#[inline]
 pub fn partition_success(index: i32, published: &Published) -> PartitionProduceResponse {
     let append_time_ms = published.append_time_ms.map(i64::try_from);
     let repeated = published
@@ -196,44 +219,62 @@ fn produce_error_code(rejection: Rejection) -> ErrorCode {
     }
 }
 
-/// The result for one partition of a Produce request.
+/// Builds a Produce response from the results of its partitions.
 #[derive(Debug)]
-pub struct PartitionResult {
-    /// The topic's index in [`ProducePlan::topics`].
-    pub topic: usize,
-    /// The partition's response entry.
-    pub response: PartitionProduceResponse,
-    /// The current leader and its epoch, if the client must be redirected (KIP-951).
-    pub leader: Option<(Node, i32)>,
+pub struct ResponseBuilder<'a> {
+    topics: &'a [TopicKey],
+    response: ProduceResponse,
+    named_errors: usize,
 }
 
-/// Builds the Produce response, and prefixes the first error messages with their topic and partition.
-/// `partitions` must be in plan order.
-pub fn response(topics: &[TopicKey], partitions: Vec<PartitionResult>) -> ProduceResponse {
-    let mut response = ProduceResponse::default();
-    let topic_response = |key: &TopicKey| TopicProduceResponse {
-        name: key.name(),
-        topic_id: key.id(),
-        // Most requests have one topic.
-        partition_responses: Vec::with_capacity(partitions.len() / topics.len()),
-    };
-    response.responses = topics.iter().map(topic_response).collect();
-    let mut named_errors = 0;
-    for mut partition in partitions {
-        if let Some((node, leader_epoch)) = partition.leader {
-            partition.response.current_leader = LeaderIdAndEpoch {
+impl<'a> ResponseBuilder<'a> {
+    /// Starts the response to a plan with these topics and this many partitions.
+    pub fn new(topics: &'a [TopicKey], partitions: usize) -> Self {
+        let topic_response = |key: &TopicKey| TopicProduceResponse {
+            name: key.name(),
+            topic_id: key.id(),
+            // Most requests have one topic.
+            partition_responses: Vec::with_capacity(partitions / topics.len()),
+        };
+        let response = ProduceResponse {
+            responses: topics.iter().map(topic_response).collect(),
+            ..ProduceResponse::default()
+        };
+        Self {
+            topics,
+            response,
+            named_errors: 0,
+        }
+    }
+
+    /// Adds the next partition of the topic with this index, which has stored its batch.
+    #[inline]
+    pub fn add(&mut self, topic: usize, partition: PartitionProduceResponse) {
+        let partitions = &mut self.response.responses[topic].partition_responses;
+        partitions.push(partition);
+    }
+
+    /// Like [`Self::add`], for an error. The first messages get their topic and partition as a prefix. `leader` is the
+    /// current leader and its epoch, if the client must be redirected (KIP-951).
+    pub fn add_error(
+        &mut self,
+        topic: usize,
+        mut partition: PartitionProduceResponse,
+        leader: Option<(Node, i32)>,
+    ) {
+        if let Some((node, leader_epoch)) = leader {
+            partition.current_leader = LeaderIdAndEpoch {
                 leader_id: node.id,
                 leader_epoch,
             };
-            super::fetch::add_endpoint(&mut response.node_endpoints, node);
+            super::fetch::add_endpoint(&mut self.response.node_endpoints, node);
         }
-        if let Some(message) = &mut partition.response.error_message
-            && let Some(topic) = topics.get(partition.topic)
-            && named_errors < NAMED_ERRORS_MAX
+        if let Some(message) = &mut partition.error_message
+            && self.named_errors < NAMED_ERRORS_MAX
         {
-            named_errors += 1;
-            let index = partition.response.index;
-            *message = WireString::from(match topic {
+            self.named_errors += 1;
+            let index = partition.index;
+            *message = WireString::from(match &self.topics[topic] {
                 // The name comes from the request and is not validated, so it is truncated.
                 TopicKey::Name(name) => format!(
                     "{:.TOPIC_NAME_BYTES_MAX$}/{index}: {message}",
@@ -242,9 +283,11 @@ pub fn response(topics: &[TopicKey], partitions: Vec<PartitionResult>) -> Produc
                 TopicKey::Id(id) => format!("{id}/{index}: {message}"),
             });
         }
-        if let Some(topic) = response.responses.get_mut(partition.topic) {
-            topic.partition_responses.push(partition.response);
-        }
+        self.add(topic, partition);
     }
-    response
+
+    /// The response so far.
+    pub fn response(&self) -> &ProduceResponse {
+        &self.response
+    }
 }

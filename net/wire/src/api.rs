@@ -160,6 +160,7 @@ macro_rules! apis {
             }
 
             /// The versions of this API.
+            #[inline]
             pub const fn versions(self) -> ApiVersionRange {
                 match self {
                     $(Self::$name => ApiVersionRange {
@@ -525,12 +526,14 @@ impl ApiKey {
     }
 
     /// Whether this crate implements the given version.
+    #[inline]
     pub const fn supports_version(self, version: i16) -> bool {
         let range = self.versions();
         range.supported_min <= version && version <= range.max
     }
 
     /// Returns the encoding of the given version, or `None` if it is unsupported.
+    #[inline]
     pub const fn encoding(self, version: i16) -> Option<Encoding> {
         if !self.supports_version(version) {
             return None;
@@ -541,6 +544,7 @@ impl ApiKey {
 
     /// The request header version: 2 (with tagged fields) for flexible versions, otherwise 1.
     /// Header version 0 has no client id and is used only by an unsupported inter-broker request.
+    #[inline]
     pub const fn request_header_version(self, version: i16) -> i16 {
         if version >= self.versions().flexible_min {
             2
@@ -552,6 +556,7 @@ impl ApiKey {
     /// The response header version: 1 (with tagged fields) for flexible versions, otherwise 0.
     /// ApiVersions always uses 0, because the client does not yet know which versions the broker
     /// supports.
+    #[inline]
     pub const fn response_header_version(self, version: i16) -> i16 {
         match self {
             Self::ApiVersions => 0,

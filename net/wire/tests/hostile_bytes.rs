@@ -142,8 +142,9 @@ fn produce_view_does_not_allocate() {
     // this point.
     let _shared = body.clone();
     let allocated = allocated_bytes(|| {
-        let view = ProduceView::decode(body, 9, DecodeLimits::REQUEST).unwrap();
-        assert_eq!(view.partitions().count(), 16);
+        let mut partitions = 0;
+        ProduceView::decode(body, 9, DecodeLimits::REQUEST, |_| partitions += 1).unwrap();
+        assert_eq!(partitions, 16);
     });
     assert_eq!(allocated, 0);
 }

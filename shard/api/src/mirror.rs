@@ -189,11 +189,12 @@ pub(crate) async fn append(call: &Call, request: AppendMirrorRequest) -> AppendM
     let timeout_ms = request.timeout_ms.max(1).unsigned_abs().into();
     let mut admitted = match call.throttle.rejection {
         Some(rejection) => Err(call.service.meter().count(rejection)),
-        None => {
-            call.service
-                .publisher()
-                .begin(call.arrived_at, call.shard.now(), timeout_ms, false)
-        }
+        None => call.service.publisher().begin(
+            call.arrived_at,
+            call.shard.now().monotonic,
+            timeout_ms,
+            false,
+        ),
     };
     let mut submitted = Vec::with_capacity(request.partitions.len());
     for append in request.partitions {
@@ -206,7 +207,7 @@ pub(crate) async fn append(call: &Call, request: AppendMirrorRequest) -> AppendM
                 TopicId(append.source_id.0),
             )?;
             produce
-                .submit(target, append.records.to_bytes(), false)
+                .submit(&target, append.records.to_bytes(), false)
                 .await
         };
         submitted.push(pending.await);
@@ -217,9 +218,10 @@ pub(crate) async fn append(call: &Call, request: AppendMirrorRequest) -> AppendM
     let mut response = AppendMirrorResponse::default();
     for pending in submitted {
         consume_budget().await;
-        let outcome: Result<_, PublishRejection> = match pending {
-            Ok(pending) => pending.response().await,
-            Err(error) => Err(error),
+        let outcome: Result<_, PublishRejection> = match (pending, &mut admitted) {
+            (Ok(pending), Ok(produce)) => produce.result(pending).await,
+            (Err(error), _) => Err(error),
+            (_, Err(rejection)) => Err((*rejection).into()),
         };
         let outcome =
             outcome.map_err(|error| DetailedRejection::new(error.rejection, error.to_string()));

@@ -109,6 +109,12 @@ impl Account {
         }
     }
 
+    /// Whether the tenant has no quota, and had none when its rates were last used.
+    pub fn is_unlimited(&self, quotas: &CoreQuotas) -> bool {
+        self.rates.iter().all(|rate| rate.limit.get().is_none())
+            && self.read(quotas, |tenant| Some(tenant.quotas.is_empty())) != Some(false)
+    }
+
     pub fn limit(&self, quotas: &CoreQuotas, rate: Rate) -> Option<RateLimit> {
         let limit = if self.client.is_some() {
             let value = self.quota(quotas, rate.quota());
@@ -180,9 +186,16 @@ impl Account {
     }
 
     /// Records the use of `tokens`, and settles the difference to the `acquired` ones.
+    #[inline]
     pub fn spend(&self, rate: Rate, tokens: u64, acquired: u64) {
         self.usage.borrow_mut()[rate.quota() as usize].used += tokens;
         let state = &self.rates[rate as usize];
+        if acquired > 0 || state.limit.get().is_some() {
+            Self::settle(state, tokens, acquired);
+        }
+    }
+
+    fn settle(state: &RateState, tokens: u64, acquired: u64) {
         let mut bucket = state.bucket.borrow_mut();
         if tokens < acquired {
             bucket.refund(acquired - tokens);
@@ -199,6 +212,7 @@ impl Account {
         }
     }
 
+    #[inline]
     pub fn throttle_time_ms(&self, rate: Rate) -> u64 {
         let state = &self.rates[rate as usize];
         let delay_ms = |_| state.bucket.borrow().throttle_time_ms(clock::monotonic());
@@ -249,8 +263,13 @@ impl Account {
             ticket.get_or_insert_with(|| queue.join()).wait(wake).await;
             self.count_delay(quota, now);
         }
-        self.in_flight.set(self.in_flight.get() + 1);
+        self.count_request();
         Ok(())
+    }
+
+    /// Like [`Self::start_request`], for a request that has no quota to wait for.
+    pub fn count_request(&self) {
+        self.in_flight.set(self.in_flight.get() + 1);
     }
 
     pub fn finish_request(&self) {

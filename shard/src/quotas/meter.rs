@@ -117,6 +117,17 @@ impl Meter {
             .get_or_init(|| self.quotas.account(tenant, Some(Client::new(id))));
     }
 
+    /// Whether `permit` counts its connection for this tenant. One of another tenant is dropped.
+    #[inline]
+    pub fn holds(&self, permit: &Cell<Option<ConnectionPermit>>) -> bool {
+        let held = permit
+            .take()
+            .filter(|held| held.account.tenant == self.account.tenant);
+        let is_held = held.is_some();
+        permit.set(held);
+        is_held
+    }
+
     /// Counts the connection that owns `permit` for this tenant, unless it is counted already.
     ///
     /// # Errors
@@ -127,11 +138,7 @@ impl Meter {
     ) -> Result<(), Rejection> {
         let quotas = &self.quotas;
         let account = &self.account;
-        if let Some(held) = permit
-            .take()
-            .filter(|permit| permit.account.tenant == account.tenant)
-        {
-            permit.set(Some(held));
+        if self.holds(permit) {
             return Ok(());
         }
         let open = account.connections.get() + 1;
@@ -178,31 +185,48 @@ impl Meter {
         if kind == RequestKind::Exempt {
             return Ok(None);
         }
-        let admitted = self
-            .admit_cpu(kind, bytes, Wait { overflow, deadline })
-            .await;
+        let account = &self.account;
+        let wait = Wait { overflow, deadline };
+        let is_limited = self.client.get().is_some() || !account.is_unlimited(&self.quotas);
+        let mut admitted = Ok(());
+        if is_limited {
+            admitted = self.admit_cpu(kind, bytes, wait).await;
+        }
         if kind == RequestKind::Essential {
             return Ok(None);
         }
-        self.wait.set(Wait { overflow, deadline });
+        self.wait.set(wait);
         admitted?;
         let prepayment = Prepayment(self, &[Rate::IngressBytes, Rate::IngressMessages]);
         if kind == RequestKind::Publish {
             self.admit_storage()?;
+        }
+        if is_limited {
+            self.start_limited(kind, bytes, wait).await?;
+        } else {
+            account.count_request();
+        }
+        Ok(Some((RequestPermit(Rc::clone(account)), prepayment)))
+    }
+
+    /// Pays for a request in advance, and waits for the quota of requests in flight.
+    async fn start_limited(
+        &self,
+        kind: RequestKind,
+        bytes: u64,
+        wait: Wait,
+    ) -> Result<(), Rejection> {
+        let mut deadline = wait.deadline;
+        if kind == RequestKind::Publish {
             // A request must not hold the tokens of its tenant while it waits for those of its client id.
             self.charge_client(Rate::IngressBytes, bytes, deadline)
                 .await?;
             self.prepay_publish(bytes, deadline).await?;
+        } else if kind == RequestKind::Other {
+            deadline = deadline.min(clock::monotonic().plus_ms(OTHER_START_MS_MAX));
         }
-        let deadline = match kind {
-            RequestKind::Other => deadline.min(clock::monotonic().plus_ms(OTHER_START_MS_MAX)),
-            _ => deadline,
-        };
-        let account = &self.account;
-        account
-            .start_request(&self.quotas, Wait { overflow, deadline })
-            .await?;
-        Ok(Some((RequestPermit(Rc::clone(account)), prepayment)))
+        let wait = Wait { deadline, ..wait };
+        self.account.start_request(&self.quotas, wait).await
     }
 
     /// Waits until the client id has paid its debt and `bytes`.
@@ -322,14 +346,17 @@ impl Meter {
 
     /// How long the client should pause after a request of this kind, in milliseconds.
     pub fn throttle_time_ms(&self, kind: RequestKind) -> u64 {
-        let delays = self.accounts().flat_map(|account| {
-            let rates = kind.rates().iter();
-            rates.map(move |rate| account.throttle_time_ms(*rate))
-        });
-        delays.max().unwrap_or(0)
+        let mut delay_ms = 0;
+        for account in self.accounts() {
+            for rate in kind.rates() {
+                delay_ms = account.throttle_time_ms(*rate).max(delay_ms);
+            }
+        }
+        delay_ms
     }
 
     /// Charges a batch that counts as `bytes` of ingress.
+    #[inline]
     pub fn charge_batch(&self, records: u64, bytes: usize) {
         self.account.last_batch.set(Some((records, bytes as u64)));
         self.spend(Rate::IngressBytes, bytes as u64);
@@ -372,6 +399,7 @@ impl Meter {
 
     /// Checks that the tenant is below [`Quota::StoredBytes`], and that a batch of `bytes` that arrived as
     /// `sent_bytes` takes it little above. The error is [counted](Self::count).
+    #[inline]
     pub fn admit_batch(&self, bytes: usize, sent_bytes: usize) -> Result<(), Rejection> {
         self.admit_storage()
             .map_err(|rejection| self.count(rejection))?;
@@ -388,6 +416,7 @@ impl Meter {
     }
 
     /// Counts `bytes` as stored until the next view of the cluster's usage arrives.
+    #[inline]
     pub fn charge_stored(&self, bytes: usize) {
         self.account
             .recent_bytes
@@ -506,10 +535,12 @@ impl Meter {
     pub fn admit_storage(&self) -> Result<(), Rejection> {
         let view = self.quotas.view.borrow();
         let account = &self.account;
-        let rejection = account.read(&self.quotas, |tenant| {
-            view.admit_publish(tenant, account.recent_bytes.get()).err()
-        });
-        rejection.map_or(Ok(()), Err)
+        self.quotas
+            .context
+            .image(|image| match image.registry().tenant(account.tenant) {
+                Some(tenant) => view.admit_publish(tenant, account.recent_bytes.get()),
+                None => Ok(()),
+            })
     }
 
     /// Whether the tenant has a quota for `rate`.
@@ -583,6 +614,7 @@ impl Meter {
         Ok(())
     }
 
+    #[inline]
     fn spend(&self, rate: Rate, tokens: u64) {
         let prepaid = &self.prepaid[rate as usize];
         let covered = tokens.min(prepaid.get());

@@ -1,10 +1,9 @@
 //! Measures a publish request from its arrival to its acknowledgment.
 
-use std::cell::Cell;
 use std::rc::Rc;
 
 use corelog_engine::ids::TenantId;
-use corelog_engine::request::{RequestResult, Response, StageTimes};
+use corelog_engine::request::{PublishResults, StageTimes};
 use corelog_engine::time::Monotonic;
 use corelog_runtime::clock;
 
@@ -17,43 +16,38 @@ pub struct AckTimer {
     shard: Rc<Shard>,
     tenant: TenantId,
     arrived_at: Monotonic,
-    sample: Cell<Option<Sample>>,
+    sample: Option<Sample>,
 }
 
 impl AckTimer {
     /// Starts to time a request of `tenant`.
-    pub fn new(shard: &Rc<Shard>, tenant: TenantId, arrived_at: Monotonic) -> Rc<Self> {
-        Rc::new(Self {
+    pub fn new(shard: &Rc<Shard>, tenant: TenantId, arrived_at: Monotonic) -> Self {
+        Self {
             shard: Rc::clone(shard),
             tenant,
             arrived_at,
-            sample: Cell::new(None),
-        })
+            sample: None,
+        }
     }
 
-    /// Takes the response to some of the request's batches into account.
-    pub fn observe(&self, response: &RequestResult) {
-        let results = match response {
-            Ok(Response::PublishResults(results)) => results.as_slice(),
-            Ok(Response::Published(published)) => &[Ok(published.clone())],
-            _ => return,
-        };
+    /// Takes the results of some of the request's batches into account.
+    pub fn observe(&mut self, results: &PublishResults) {
         let acknowledged = results.iter().flatten();
         let stages = acknowledged.map(|published| published.stages);
         let Some(slowest) = stages.max_by_key(StageTimes::sum_us) else {
             return;
         };
-        let earlier = self.sample.get().map_or(slowest, |sample| sample.stages);
-        self.sample.set(Some(Sample {
+        let earlier = self.sample.map_or(slowest, |sample| sample.stages);
+        self.sample = Some(Sample {
             total_us: clock::monotonic().0.saturating_sub(self.arrived_at.0),
             stages: std::cmp::max_by_key(earlier, slowest, StageTimes::sum_us),
-        }));
+        });
     }
 }
 
 impl Drop for AckTimer {
     fn drop(&mut self) {
-        let Some(sample) = self.sample.get() else {
+        let Some(sample) = self.sample else {
             return;
         };
         let shard = &self.shard;

@@ -14,7 +14,7 @@ use corelog_runtime::channel::{SendError, Sender, local_reply, reply};
 use corelog_runtime::{clock, sleep, tenants};
 
 use super::pending::ResponseState;
-use super::{CORE_SHIFT, PendingResponse, Responder, Shard};
+use super::{CORE_SHIFT, PendingResponse, Recipient, Responder, Shard};
 use crate::counters::{AdmissionRejection, Counter};
 use crate::forwarding::Origin;
 use crate::mesh::{Owner, ToCore};
@@ -161,15 +161,25 @@ impl Shard {
         self.pending(core, id, ResponseState::Publishing(receiver))
     }
 
-    /// Sends a group of publishes to a core of this broker. Waits while its inbox is full.
+    /// Passes a group of publishes to this core.
+    pub fn publish_here(self: &Rc<Self>, publishes: Vec<Publish>) -> PendingResponse {
+        let (reply, receiver) = local_reply();
+        let recipient = Recipient::Group(Responder::Local(reply));
+        self.collect(publishes, recipient, tenants::current(), clock::monotonic());
+        self.pending(
+            self.core(),
+            self.next_request_id(),
+            ResponseState::Local(receiver),
+        )
+    }
+
+    /// Sends a group of publishes to another core of this broker. Waits while its inbox is full.
     pub async fn send_publishes(
         self: &Rc<Self>,
         core: CoreIndex,
         publishes: Vec<Publish>,
     ) -> PendingResponse {
-        if core == self.context.core {
-            return self.send_to_core(core, Request::Publishes(core, publishes));
-        }
+        debug_assert_ne!(core, self.core(), "a core sends publishes to itself");
         let share = tenants::current();
         let sent_at = clock::monotonic();
         let (reply, receiver) = reply();

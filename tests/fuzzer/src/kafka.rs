@@ -160,18 +160,15 @@ fn produce_walk(bytes: &[u8]) {
     let range = ApiKey::Produce.versions();
     let version = range.supported_min + i16::from(version) % (range.max - range.supported_min + 1);
     let body = Bytes::copy_from_slice(body);
-    let walk = ProduceView::decode(body.clone(), version, LIMITS);
+    let mut visited = 0;
+    let walk = ProduceView::decode(body.clone(), version, LIMITS, |_| visited += 1);
     let decoded = AnyRequest::decode(ApiKey::Produce, version, body, LIMITS);
     record_coverage(version);
     record_result(&walk);
-    if let (Ok(walk), Ok(AnyRequest::Produce(request))) = (&walk, &decoded) {
+    if let (Ok(_), Ok(AnyRequest::Produce(request))) = (&walk, &decoded) {
         let topics = &request.topic_data;
         let partitions: usize = topics.iter().map(|topic| topic.partition_data.len()).sum();
-        assert_eq!(walk.partitions().count(), partitions);
-        assert_eq!(walk.partitions_len(), partitions);
-    }
-    if let Ok(walk) = walk {
-        let _ = walk.partitions().take(100_000).count();
+        assert_eq!(visited, partitions);
     }
 }
 

@@ -8,7 +8,7 @@ use corelog_engine::request::Publish;
 use corelog_engine::request::PublishResults;
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::kafka::TopicKey;
-use corelog_net::kafka::produce::{PartitionResult, ProducePlan, partition_success, response};
+use corelog_net::kafka::produce::{ProducePlan, ResponseBuilder, partition_success};
 use corelog_wire::frame::{RequestHeader, encode_response};
 
 use super::{Core, Message, Output, Recipient};
@@ -128,18 +128,19 @@ impl Core {
             return;
         }
         let pending = self.produces.remove(&recipient.correlation_id).unwrap();
-        let results = pending.partitions.iter().map(|submitted| {
-            let published = pending.groups[submitted.group].results[submitted.position]
-                .as_ref()
-                .unwrap();
-            PartitionResult {
-                topic: 0,
-                response: partition_success(submitted.index, published),
-                leader: None,
-            }
-        });
-        let response = response(&pending.topics, results.collect());
-        let encoded = encode_response(recipient.correlation_id, pending.version, &response);
+        let mut builder = ResponseBuilder::new(&pending.topics, pending.partitions.len());
+        for submitted in &pending.partitions {
+            let published = &pending.groups[submitted.group].results[submitted.position];
+            builder.add(
+                0,
+                partition_success(submitted.index, published.as_ref().unwrap()),
+            );
+        }
+        let encoded = encode_response(
+            recipient.correlation_id,
+            pending.version,
+            builder.response(),
+        );
         out.push(Output::Response(pending.connection, encoded.unwrap()));
     }
 }

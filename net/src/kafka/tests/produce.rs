@@ -11,7 +11,7 @@ use corelog_wire::{
 
 use super::{batch, text};
 use crate::kafka::produce::{
-    PartitionResult, ProducePlan, check_records, partition_error, partition_success, response,
+    ProducePlan, ResponseBuilder, check_records, partition_error, partition_success,
 };
 use crate::kafka::{Node, TopicKey};
 
@@ -50,6 +50,18 @@ fn single_partition_records_own_their_frame() {
     // Topic names are copied and do not reference the frame.
     assert_eq!(topics, [TopicKey::Name(text("t"))]);
     assert!(only.records.try_into_mut().is_ok());
+}
+
+#[test]
+fn only_a_request_within_all_limits_is_small() {
+    let records = batch(Codec::None, b"v");
+    let is_small = |topics: &[(&str, &[i32])]| {
+        ProducePlan::decode_small(body(&request(topics, &records), 9), 9, 4).is_some()
+    };
+    assert!(is_small(&[("t", &[0, 1, 2])]));
+    assert!(!is_small(&[("t", &[0, 1]), ("u", &[0])]));
+    let long = "t".repeat(corelog_wire::NAME_BYTES_MAX + 1);
+    assert!(!is_small(&[(&long, &[])]));
 }
 
 #[test]
@@ -189,13 +201,13 @@ fn leader_hint_lists_endpoint_once() {
         port: 1,
         rack: text("a"),
     };
-    let partition = |topic, index| PartitionResult {
-        topic,
-        response: partition_error(index, &PublishRejection::from(Rejection::NotLeader)),
-        leader: Some((node.clone(), 8)),
-    };
     let topics = [TopicKey::Name(text("a")), TopicKey::Name(text("b"))];
-    let response = response(&topics, vec![partition(0, 0), partition(1, 7)]);
+    let mut builder = ResponseBuilder::new(&topics, 2);
+    for (topic, index) in [(0, 0), (1, 7)] {
+        let error = partition_error(index, &PublishRejection::from(Rejection::NotLeader));
+        builder.add_error(topic, error, Some((node.clone(), 8)));
+    }
+    let response = builder.response();
     assert_eq!(response.node_endpoints.len(), 1);
     let last = &response.responses[1].partition_responses[0];
     assert_eq!(

@@ -26,6 +26,7 @@ pub struct Reader {
 
 impl Reader {
     /// Creates a reader at the start of `bytes`.
+    #[inline]
     pub fn new(bytes: Bytes, limits: DecodeLimits) -> Self {
         let end = bytes.len();
         Self {
@@ -38,16 +39,20 @@ impl Reader {
     }
 
     /// Bytes left in the current section.
+    #[inline]
     pub fn remaining(&self) -> usize {
         self.end - self.position
     }
 
     /// Returns the unread bytes without copying.
-    pub fn into_rest(self) -> Bytes {
-        self.bytes.slice(self.position..self.end)
+    pub fn into_rest(mut self) -> Bytes {
+        self.bytes.truncate(self.end);
+        bytes::Buf::advance(&mut self.bytes, self.position);
+        self.bytes
     }
 
     /// Errors with [`DecodeError::TrailingBytes`] unless everything has been read.
+    #[inline]
     pub fn finish(&self) -> Result<(), DecodeError> {
         match self.remaining() {
             0 => Ok(()),
@@ -55,6 +60,7 @@ impl Reader {
         }
     }
 
+    #[inline]
     fn advance(&mut self, length: usize) -> Result<usize, DecodeError> {
         let remaining = self.remaining();
         if length > remaining {
@@ -69,10 +75,12 @@ impl Reader {
     }
 
     /// Skips `length` bytes.
+    #[inline]
     pub(crate) fn skip(&mut self, length: usize) -> Result<(), DecodeError> {
         self.advance(length).map(drop)
     }
 
+    #[inline]
     fn read_fixed<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let start = self.advance(N)?;
         self.bytes
@@ -90,31 +98,37 @@ impl Reader {
     }
 
     /// Reads a signed 8-bit integer.
+    #[inline]
     pub fn read_i8(&mut self) -> Result<i8, DecodeError> {
         self.read_fixed().map(i8::from_be_bytes)
     }
 
     /// Reads a big-endian signed 16-bit integer.
+    #[inline]
     pub fn read_i16(&mut self) -> Result<i16, DecodeError> {
         self.read_fixed().map(i16::from_be_bytes)
     }
 
     /// Reads a big-endian signed 32-bit integer.
+    #[inline]
     pub fn read_i32(&mut self) -> Result<i32, DecodeError> {
         self.read_fixed().map(i32::from_be_bytes)
     }
 
     /// Reads a big-endian signed 64-bit integer.
+    #[inline]
     pub fn read_i64(&mut self) -> Result<i64, DecodeError> {
         self.read_fixed().map(i64::from_be_bytes)
     }
 
     /// Reads a 16-byte UUID.
+    #[inline]
     pub fn read_uuid(&mut self) -> Result<Uuid, DecodeError> {
         self.read_fixed().map(Uuid)
     }
 
     /// Reads an unsigned varint of at most 5 bytes.
+    #[inline]
     pub fn read_uvarint(&mut self) -> Result<u32, DecodeError> {
         if let Some(&byte) = self
             .bytes
@@ -125,6 +139,10 @@ impl Reader {
             self.position += 1;
             return Ok(u32::from(byte));
         }
+        self.read_long_uvarint()
+    }
+
+    fn read_long_uvarint(&mut self) -> Result<u32, DecodeError> {
         let mut value = 0_u32;
         for shift in [0, 7, 14, 21, 28] {
             let [byte] = self.read_fixed()?;
@@ -165,6 +183,7 @@ impl Reader {
 
     /// Reads a length prefix, returning `None` for null. In non-flexible versions, `wide` selects
     /// 32 bits instead of 16.
+    #[inline]
     fn read_length(&mut self, flexible: bool, wide: bool) -> Result<Option<usize>, DecodeError> {
         if flexible {
             let raw = self.read_uvarint()?;
@@ -210,6 +229,7 @@ impl Reader {
 
     /// Skips a nullable byte field and returns its range in the frame, without updating the frame's
     /// reference count.
+    #[inline]
     pub(crate) fn skip_nullable_bytes(
         &mut self,
         flexible: bool,
@@ -222,6 +242,7 @@ impl Reader {
     }
 
     /// Returns the bytes of a range from [`Reader::skip_nullable_bytes`].
+    #[inline]
     pub(crate) fn slice(&self, range: Range<usize>) -> Bytes {
         self.bytes.slice(range)
     }
@@ -229,6 +250,7 @@ impl Reader {
     /// Reads the length of an array whose elements take at least `element_bytes_min` bytes each.
     /// Returns `None` for null. The length is validated (invariant 2) and deducted from the element
     /// budget (invariant 3).
+    #[inline]
     pub fn read_array_length(
         &mut self,
         flexible: bool,
@@ -261,6 +283,7 @@ impl Reader {
     /// Reads a tagged-field section (KIP-482). Calls `read_known` for each tag, with the reader
     /// confined to that field. The callback returns true if it decoded the field, or false to skip
     /// it.
+    #[inline]
     pub fn read_tagged_fields(
         &mut self,
         mut read_known: impl FnMut(u32, &mut Self) -> Result<bool, DecodeError>,

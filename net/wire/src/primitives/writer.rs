@@ -99,26 +99,31 @@ impl Writer {
     }
 
     /// Writes a one-byte boolean.
+    #[inline]
     pub fn write_bool(&mut self, value: bool) {
         self.buffer.push(u8::from(value));
     }
 
     /// Writes a signed 8-bit integer.
+    #[inline]
     pub fn write_i8(&mut self, value: i8) {
         self.buffer.extend_from_slice(&value.to_be_bytes());
     }
 
     /// Writes a big-endian signed 16-bit integer.
+    #[inline]
     pub fn write_i16(&mut self, value: i16) {
         self.buffer.extend_from_slice(&value.to_be_bytes());
     }
 
     /// Writes a big-endian signed 32-bit integer.
+    #[inline]
     pub fn write_i32(&mut self, value: i32) {
         self.buffer.extend_from_slice(&value.to_be_bytes());
     }
 
     /// Writes a big-endian signed 64-bit integer.
+    #[inline]
     pub fn write_i64(&mut self, value: i64) {
         self.buffer.extend_from_slice(&value.to_be_bytes());
     }
@@ -129,6 +134,7 @@ impl Writer {
     }
 
     /// Writes an unsigned varint.
+    #[inline]
     pub fn write_uvarint(&mut self, value: u32) {
         if value < 0x80 {
             self.buffer.push(value as u8);
@@ -267,6 +273,7 @@ pub struct EncodedBytes {
 
 impl EncodedBytes {
     /// The first error code of the message that is not `NONE`, at any level.
+    #[inline]
     pub fn first_error_code(&self) -> Option<ErrorCode> {
         self.first_error_code
     }
@@ -277,11 +284,13 @@ impl EncodedBytes {
     }
 
     /// Converts the message into its chunks.
+    #[inline]
     pub fn into_chunks(self) -> Vec<Bytes> {
         self.chunks
     }
 
     /// Total size in bytes.
+    #[inline]
     pub fn bytes_len(&self) -> usize {
         self.bytes_len
     }

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 
 use corelog_batch::KeyHash;
-use corelog_wire::ApiVersionsRequest;
+use corelog_wire::{ApiVersionsRequest, WireString};
 
 /// The number of partitions from which one metadata refresh serves librdkafka better than a hint for each moved leader.
 const MANY_PARTITIONS: usize = 256;
@@ -29,6 +29,7 @@ pub(crate) enum Kind {
 pub(crate) struct ClientLibrary {
     kind: Cell<Kind>,
     default_hash: Cell<Option<KeyHash>>,
+    has_client_id: Cell<bool>,
 }
 
 impl ClientLibrary {
@@ -36,6 +37,7 @@ impl ClientLibrary {
     pub fn identify(&self, software_name: &str, version: i16) {
         let default_hash = KeyHash::default_of(software_name);
         self.default_hash.set(default_hash);
+        self.has_client_id.set(false);
         self.kind.set(match (software_name, default_hash) {
             (ApiVersionsRequest::CORELOG_SOFTWARE_NAME, _) => Kind::Native,
             ("apache-kafka-java", _) | (_, Some(KeyHash::Crc32)) => Kind::Prompt,
@@ -47,11 +49,15 @@ impl ClientLibrary {
         });
     }
 
-    /// Infers the default partitioner of an unidentified library. Older versions of sarama do not send their software name.
-    pub fn observe_client_id(&self, client_id: Option<&str>) {
+    /// Infers the default partitioner of an unidentified library from its first produce request. Older versions of sarama
+    /// do not send their software name.
+    pub fn observe_client_id(&self, client_id: Option<&WireString>) {
+        if self.has_client_id.replace(true) {
+            return;
+        }
         if self.default_hash.get().is_none() {
             self.default_hash
-                .set(client_id.and_then(KeyHash::default_of));
+                .set(client_id.and_then(|id| KeyHash::default_of(id)));
         }
         if self.kind() == Kind::Unidentified && self.default_hash.get().is_some() {
             self.kind.set(Kind::Impatient);

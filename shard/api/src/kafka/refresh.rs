@@ -189,6 +189,11 @@ impl Refresh {
         false
     }
 
+    /// Whether [`Self::until_close`] can complete.
+    pub fn is_watching(&self) -> bool {
+        matches!(self.close.get(), Close::Due(_)) || !self.slot_epochs.borrow().is_empty()
+    }
+
     /// Watches the topics of earlier batches for cutovers. Completes when the connection must be closed because of one, and
     /// [`Self::is_half_closed`] then says how. `drained` completes once no request is in flight.
     pub async fn until_close(&self, shard: &Shard, drained: impl Future<Output = ()>) {

@@ -56,15 +56,15 @@ impl ConnectionThrottle {
         })
     }
 
-    /// Waits until a request of `bytes` may be read.
+    /// Waits until a request of `bytes` may be read. It starts at `now`.
     pub async fn admit<'a>(
         &self,
         service: &'a Service,
         api: Option<ApiKey>,
         bytes: usize,
+        now: Monotonic,
     ) -> Result<(Throttle, Option<(RequestPermit, Prepayment<'a>)>), Disconnect> {
         let kind = kind(api);
-        let now = clock::monotonic();
         let mut session = self.session.get();
         if kind == RequestKind::Essential
             && !matches!(api, Some(ApiKey::SaslHandshake | ApiKey::ShareAcknowledge))
@@ -73,7 +73,9 @@ impl ConnectionThrottle {
             self.session.set(session);
         }
         let kind = service.quota_kind(kind);
-        self.count(service, kind).await?;
+        if !service.meter().holds(&self.permit) {
+            self.count(service, kind).await?;
+        }
         let deadline = now.plus_ms(match api {
             Some(ApiKey::FindCoordinator | ApiKey::OffsetCommit | ApiKey::OffsetFetch) => {
                 COORDINATOR_DELAY_MS_MAX

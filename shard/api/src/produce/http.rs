@@ -123,7 +123,7 @@ pub(crate) async fn publish(
     let mut produce =
         service
             .publisher()
-            .begin(context.arrived_at, now, PUBLISH_TIMEOUT_MS, false)?;
+            .begin(context.arrived_at, now.monotonic, PUBLISH_TIMEOUT_MS, false)?;
     let mut outcomes = Vec::with_capacity(plan.batches.len());
     let mut backoff = CUTOVER_BACKOFF_MIN;
     let mut repeated = BTreeSet::new();
@@ -311,7 +311,7 @@ async fn send(
                     Ok(target) => {
                         let target = target.routed_by(planned.routing.clone());
                         produce
-                            .submit(target.allow_codec_overhead(), bytes, follows_rejected)
+                            .submit(&target.allow_codec_overhead(), bytes, follows_rejected)
                             .await
                     }
                     // The topic was deleted during the wait, and the client knows it by name.
@@ -325,7 +325,7 @@ async fn send(
         produce.dispatch().await;
         for (index, pending) in round.into_iter().zip(pending) {
             consume_budget().await;
-            let outcome = async { pending?.response().await }.await;
+            let outcome = async { produce.result(pending?).await }.await;
             let outcome = outcome.map_err(|error| error.rejection);
             if let Some(rejection) = error_of_successors(&outcome, planned) {
                 let follows =

@@ -6,18 +6,20 @@ use std::rc::Rc;
 use bytes::Bytes;
 use corelog_batch::BatchError;
 use corelog_engine::batch_validation::{InvalidRecords, PublishRejection};
+use corelog_engine::intake::LARGE_PUBLISH_BYTES;
 use corelog_engine::producer::ConnectionOrder;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::time::{Monotonic, Now};
+use corelog_engine::request::Published;
+use corelog_engine::time::Monotonic;
 use corelog_net::kafka::TopicKey;
 use corelog_net::kafka::produce::{
-    PartitionResult, ProducePlan, check_records, partition_error, partition_success, record_errors,
-    response,
+    ProducePlan, ResponseBuilder, check_records, partition_error, partition_success, record_errors,
 };
 use corelog_runtime::tenants::consume_budget;
+use corelog_runtime::{clock, end_stage};
 use corelog_wire::ErrorCode;
 
-use super::service::{PendingPublish, Produce, ProduceTarget};
+use super::service::{Produce, ProduceTarget};
 use crate::cluster::kafka::failover::{current_leader, wait_for_leader};
 use crate::counters::Counter;
 use crate::kafka::call::{Call, Disconnect, Pending, ResponseAction};
@@ -30,32 +32,42 @@ const LEADER_TAGS_FROM: i16 = 10;
 /// The version that reports a partition outside the transaction as TRANSACTION_ABORTABLE. Later ones add it (KIP-890).
 const ABORTABLE_VERSION: i16 = 11;
 
-struct PendingPartition {
+/// The entry of one partition in a request.
+#[derive(Clone, Copy)]
+struct Entry {
     topic: usize,
     index: i32,
     /// Whether the topic is ordered and the batch has no sequence number, so that a later batch could overtake its retry.
     may_reorder: bool,
     /// Whether the response is an error that makes the producer refresh its metadata, unless the batch fails anyway.
     prompts_refresh: bool,
-    outcome: Result<PendingPublish, PublishRejection>,
+}
+
+/// Why a batch has failed.
+struct Failure {
+    error: PublishRejection,
     invalid_records: Option<Box<InvalidRecords>>,
 }
 
+/// A request whose batches are dispatched.
+struct Started {
+    call: Call,
+    refresh: Rc<Refresh>,
+    acks: i16,
+    topics: Vec<TopicKey>,
+    received_at: Monotonic,
+}
+
 /// Publishes to each partition independently. A successful response means that the topic's
-/// durability level was reached, regardless of `acks`.
-///
-/// # Errors
-/// If the request body is malformed.
+/// durability level was reached, regardless of `acks`. `frame` is kept until then.
 pub(crate) async fn produce(
     order: &RefCell<ConnectionOrder<(TopicKey, i32)>>,
-    refresh: Rc<Refresh>,
+    refresh: &Rc<Refresh>,
     call: Call,
-    body: Bytes,
-) -> Result<Pending, Disconnect> {
-    let mut plan = ProducePlan::decode(body.clone(), call.version)?;
-    // The log takes over a buffer that is not shared. The last batch would then keep the whole frame in the cache.
-    let frame = (plan.partitions.len() > 1).then_some(body);
-    let now = call.shard.now();
+    mut plan: ProducePlan,
+    frame: Option<Bytes>,
+) -> Pending {
+    let received_at = clock::monotonic();
     let library = &refresh.library;
     let has_topic = |id| {
         let mut keys = plan.topics.iter();
@@ -67,7 +79,7 @@ pub(crate) async fn produce(
     let mut admitted = if is_refused {
         Err(Rejection::NotLeader)
     } else {
-        admit(&call, &mut plan, now)
+        admit(&call, &mut plan, received_at)
     };
     let ProducePlan {
         acks,
@@ -80,68 +92,120 @@ pub(crate) async fn produce(
     let mut authorized: Option<(usize, ProduceTarget)> = None;
     for planned in partitions {
         consume_budget().await;
-        let topic = planned.topic;
-        let index = planned.index;
-        let Some(key) = topics.get(topic) else {
-            continue;
-        };
+        let (topic, index) = (planned.topic, planned.index);
+        let key = &topics[topic];
         let order_key = || (key.clone(), index);
         let submission = order
             .borrow()
-            .begin(order_key, &planned.records, now.monotonic);
+            .begin(order_key, &planned.records, received_at);
         let is_idempotent = submission.is_idempotent();
-        let mut may_reorder = false;
-        let outcome = async {
-            let produce = admitted.as_mut().map_err(|rejection| *rejection)?;
-            let known = authorized.as_ref().filter(|(known, _)| *known == topic);
-            let target = match known.and_then(|(_, target)| target.sibling(index)) {
-                Some(target) => target,
-                None => authorized
-                    .insert((topic, produce.target(key, index)?))
-                    .1
-                    .clone(),
-            };
-            let target = target.with_client_default(library.default_hash());
-            let target = target.with_grace(library.grace_ms());
-            may_reorder = target.is_ordered() && !is_idempotent;
-            check_records(&planned.records, call.version)?;
-            produce
-                .submit(target, planned.records, submission.follows_rejected)
-                .await
+        let mut entry = Entry {
+            topic,
+            index,
+            may_reorder: false,
+            prompts_refresh: is_refused,
         };
-        let outcome = outcome.await;
-        let rejection = outcome.as_ref().err().map(|error| error.rejection);
+        let outcome = 'submit: {
+            let produce = match &mut admitted {
+                Ok(produce) => produce,
+                Err(rejection) => break 'submit Err(Failure::of(*rejection)),
+            };
+            let is_known = |(known, target): &mut (usize, ProduceTarget)| {
+                *known == topic && target.select(index)
+            };
+            let is_known = authorized.as_mut().is_some_and(is_known);
+            let target = match &mut authorized {
+                Some((_, target)) if is_known => target,
+                unknown => match produce.target(key, index) {
+                    Ok(target) => &mut unknown.insert((topic, target)).1,
+                    Err(rejection) => break 'submit Err(Failure::of(rejection)),
+                },
+            };
+            target.set_library(library.default_hash(), library.grace_ms());
+            entry.may_reorder = target.is_ordered() && !is_idempotent;
+            if let Err(rejection) = check_records(&planned.records, call.version) {
+                break 'submit Err(Failure::of(rejection));
+            }
+            // The request is now decoded and authorized, and its batches remain.
+            if submitted.is_empty() && call.covered_bytes < 2 * LARGE_PUBLISH_BYTES {
+                end_stage().await;
+            }
+            let outcome = produce
+                .submit(target, planned.records, submission.follows_rejected)
+                .await;
+            if let Some((id, check)) = produce.take_key_check() {
+                let is_reminded = refresh.on_batch(id, check, is_idempotent, &call.shard);
+                entry.prompts_refresh |= is_reminded && outcome.is_ok();
+            }
+            outcome.map_err(|error| {
+                let invalid_records = produce.take_invalid_records();
+                Box::new(Failure {
+                    error,
+                    invalid_records,
+                })
+            })
+        };
+        let rejection = outcome
+            .as_ref()
+            .err()
+            .map(|failure| failure.error.rejection);
         // The leader never sees a batch that is rejected here, so the producer's later batches must tell it that one is
         // missing.
         order.borrow_mut().finish(order_key, submission, rejection);
-        let key_check = admitted.as_mut().ok().and_then(Produce::take_key_check);
-        let is_reminded = key_check
-            .is_some_and(|(id, check)| refresh.on_batch(id, check, is_idempotent, &call.shard));
-        submitted.push(PendingPartition {
-            topic,
-            index,
-            may_reorder,
-            prompts_refresh: is_refused || (is_reminded && outcome.is_ok()),
-            outcome,
-            invalid_records: admitted
-                .as_mut()
-                .ok()
-                .and_then(Produce::take_invalid_records),
-        });
+        submitted.push((entry, outcome));
     }
     if let Ok(produce) = &mut admitted {
         produce.dispatch().await;
     }
-    Ok(Pending::deferred(async move {
-        let action = build_response(&call, acks, topics, submitted, &refresh, now.monotonic).await;
-        // Releases the memory of recompressed batches.
-        drop((admitted, frame));
-        action
-    }))
+    let started = Started {
+        call,
+        refresh: Rc::clone(refresh),
+        acks,
+        topics,
+        received_at,
+    };
+    Pending::deferred(async move {
+        let _frame = &frame;
+        let mut response = ResponseBuilder::new(&started.topics, submitted.len());
+        let mut first_rejection = None;
+        for (entry, outcome) in submitted {
+            consume_budget().await;
+            let outcome = match (outcome, &mut admitted) {
+                (Ok(pending), Ok(produce)) => produce.result(pending).await.map_err(Failure::of),
+                (Err(failure), _) => Err(failure),
+                (Ok(_), Err(_)) => unreachable!("a rejected request has submitted a batch"),
+            };
+            match outcome {
+                Ok(stored) if entry.prompts_refresh => {
+                    started.add_reminder(&mut response, entry, &stored)
+                }
+                Ok(stored) => response.add(entry.topic, partition_success(entry.index, &stored)),
+                Err(failure) => {
+                    // Boxing keeps the state of this rare case out of every request's future.
+                    let added = Box::pin(started.add_failure(&mut response, entry, *failure));
+                    first_rejection = first_rejection.or(Some(added.await));
+                }
+            }
+        }
+        match (started.acks, first_rejection) {
+            (0, None) => ResponseAction::NoResponse,
+            (0, Some(rejection)) => ResponseAction::Close(Disconnect::Acks0Rejected(rejection)),
+            _ => started.call.respond(response.response()),
+        }
+    })
+}
+
+impl Failure {
+    fn of(error: impl Into<PublishRejection>) -> Box<Self> {
+        Box::new(Self {
+            error: error.into(),
+            invalid_records: None,
+        })
+    }
 }
 
 /// Performs the checks that apply to the whole request.
-fn admit(call: &Call, plan: &mut ProducePlan, now: Now) -> Result<Produce, Rejection> {
+fn admit(call: &Call, plan: &mut ProducePlan, now: Monotonic) -> Result<Produce, Rejection> {
     if !(-1..=1).contains(&plan.acks) {
         return Err(Rejection::InvalidRequiredAcks);
     }
@@ -163,120 +227,94 @@ fn admit(call: &Call, plan: &mut ProducePlan, now: Now) -> Result<Produce, Rejec
     Ok(produce)
 }
 
-async fn build_response(
-    call: &Call,
-    acks: i16,
-    topics: Vec<TopicKey>,
-    submitted: Vec<PendingPartition>,
-    refresh: &Refresh,
-    received_at: Monotonic,
-) -> ResponseAction {
-    let mut partition_responses = Vec::with_capacity(submitted.len());
-    let mut error = None;
-    for PendingPartition {
-        topic,
-        index,
-        may_reorder,
-        prompts_refresh,
-        outcome,
-        invalid_records,
-    } in submitted
-    {
-        consume_budget().await;
-        let outcome = match outcome {
-            Ok(pending) => pending.response().await,
-            Err(error) => Err(error),
-        };
-        let has_moved_key = outcome
-            .as_ref()
-            .is_err_and(|error| error.rejection == Rejection::WrongPartition);
-        let outcome = outcome.map_err(|error| match error.rejection {
+impl Started {
+    /// Adds a stored batch with an error. Later batches cannot overtake it, and its retry succeeds as a duplicate.
+    #[cold]
+    fn add_reminder(&self, response: &mut ResponseBuilder<'_>, entry: Entry, stored: &Published) {
+        let mut partition = partition_success(entry.index, stored);
+        partition.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER;
+        self.count_error(partition.error_code);
+        response.add_error(entry.topic, partition, None);
+    }
+
+    /// Adds a batch that has failed, and returns the reason.
+    async fn add_failure(
+        &self,
+        response: &mut ResponseBuilder<'_>,
+        entry: Entry,
+        failure: Failure,
+    ) -> Rejection {
+        let Self { call, refresh, .. } = self;
+        let (key, index) = (&self.topics[entry.topic], entry.index);
+        let has_moved_key = failure.error.rejection == Rejection::WrongPartition;
+        let error = match failure.error.rejection {
             // Clients retry a paused batch, and without a sequence number a later batch could be stored first. They do
             // not retry this error.
-            Rejection::SlotPaused if may_reorder => Rejection::WrongPartition.into(),
-            _ => error,
-        });
-        let rejection = outcome.as_ref().err().map(|failure| failure.rejection);
-        error = error.or(rejection);
-        // A leader hint would spare the client the refresh.
-        let has_leader_moved = rejection == Some(Rejection::NotLeader) && !prompts_refresh;
-        // With `acks=0`, only the end of the connection tells the client to move.
-        if has_leader_moved
-            && acks != 0
-            && let Some(key) = topics.get(topic)
-        {
-            wait_for_leader(call, key, index, received_at).await;
-        }
-        let needs_leader_hint = has_leader_moved && call.version >= LEADER_TAGS_FROM;
-        let leader = topics
-            .get(topic)
-            .filter(|key| {
-                needs_leader_hint
-                    && refresh
-                        .library
-                        .benefits_from_hint(partition_count(call, key))
-            })
-            .and_then(|topic| current_leader(call, topic, index));
-        let mut response = match &outcome {
-            Ok(stored) => partition_success(index, stored),
-            Err(error) => partition_error(index, error),
+            Rejection::SlotPaused if entry.may_reorder => Rejection::WrongPartition.into(),
+            _ => failure.error,
         };
-        if rejection == Some(Rejection::RetentionHeld)
-            && let Some(key) = topics.get(topic)
-            && let Some(detail) = Box::pin(call.service.partitions().explain_hold(key, index)).await
+        let rejection = error.rejection;
+        // A leader hint would spare the client the refresh.
+        let has_leader_moved = rejection == Rejection::NotLeader && !entry.prompts_refresh;
+        // With `acks=0`, only the end of the connection tells the client to move.
+        if has_leader_moved && self.acks != 0 {
+            wait_for_leader(call, key, index, self.received_at).await;
+        }
+        let needs_leader_hint = has_leader_moved
+            && call.version >= LEADER_TAGS_FROM
+            && refresh
+                .library
+                .benefits_from_hint(partition_count(call, key));
+        let leader = needs_leader_hint.then(|| current_leader(call, key, index));
+        let mut partition = partition_error(index, &error);
+        if rejection == Rejection::RetentionHeld
+            && let Some(detail) = call.service.partitions().explain_hold(key, index).await
         {
-            response.error_message = Some(detail.into());
+            partition.error_message = Some(detail.into());
         }
         // Only the Rust client can use the object store instead.
         if refresh.library.kind() == Kind::Native
-            && let Err(failure) = &outcome
             && let Some(BatchError::TooLarge {
                 batch_bytes,
                 batch_bytes_max,
-            }) = failure.error
+            }) = error.error
         {
             let message = format!(
                 "the batch has {batch_bytes} bytes, but the topic's max.message.bytes is {batch_bytes_max}; raise that, or set \
                  corelog.inline.max.bytes on the topic so that larger payloads go to the object store (object_store_url)"
             );
-            response.error_message = Some(message.into());
+            partition.error_message = Some(message.into());
         }
-        if let Some(invalid) = invalid_records {
-            response.record_errors = record_errors(&invalid);
+        if let Some(invalid) = failure.invalid_records {
+            partition.record_errors = record_errors(&invalid);
         }
-        if response.error_code == ErrorCode::INVALID_TXN_STATE && call.version == ABORTABLE_VERSION
+        if partition.error_code == ErrorCode::INVALID_TXN_STATE && call.version == ABORTABLE_VERSION
         {
-            response.error_code = ErrorCode::TRANSACTION_ABORTABLE;
+            partition.error_code = ErrorCode::TRANSACTION_ABORTABLE;
         }
         // As for a paused batch, a later one could overtake the retry.
-        if may_reorder && rejection == Some(Rejection::DeduplicationWindowFull) {
-            response.error_code = ErrorCode::POLICY_VIOLATION;
+        if entry.may_reorder && rejection == Rejection::DeduplicationWindowFull {
+            partition.error_code = ErrorCode::POLICY_VIOLATION;
         }
-        if has_moved_key && let Some(key) = topics.get(topic) {
+        if has_moved_key {
             log_moved_key(call, key);
+            // Without a leader hint, which would spare the client the refresh.
+            if refresh.take_late_error(clock::monotonic()) {
+                partition.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER;
+            }
         }
-        // Without a leader hint, which would spare the client the refresh.
-        if has_moved_key && refresh.take_late_error(call.shard.now().monotonic) {
-            response.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER;
-        }
-        // The batch is stored, so later ones cannot overtake it, and its retry succeeds as a duplicate.
-        if outcome.is_ok() && prompts_refresh {
-            response.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER;
-        }
-        if !response.error_code.is_none() {
-            let counter = Counter::ProduceError(response.error_code.name());
-            call.shard.counters.increment(counter);
-        }
-        partition_responses.push(PartitionResult {
-            topic,
-            response,
-            leader,
-        });
+        self.count_error(partition.error_code);
+        response.add_error(entry.topic, partition, leader.flatten());
+        rejection
     }
-    match (acks, error) {
-        (0, None) => ResponseAction::NoResponse,
-        (0, Some(rejection)) => ResponseAction::Close(Disconnect::Acks0Rejected(rejection)),
-        _ => call.respond(&response(&topics, partition_responses)),
+
+    fn count_error(&self, code: ErrorCode) {
+        if !code.is_none() {
+            self.call
+                .shard
+                .counters
+                .increment(Counter::ProduceError(code.name()));
+        }
     }
 }
 

@@ -13,8 +13,9 @@
 //! 5. Each core receives the batches of a request in the order in which they were submitted. Once a group could not be
 //!    sent, no later one is sent to that core.
 
-use std::cell::{Cell, OnceCell};
-use std::rc::Rc;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Poll, ready};
 
 use bytes::Bytes;
 use corelog_batch::KeyHash;
@@ -31,10 +32,10 @@ use corelog_engine::log::VerifiedBatch;
 use corelog_engine::metadata::slots::{KeyCheck, KeyRouting};
 use corelog_engine::metadata::{FeatureLevel, Image, TopicSettings};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::request::{Publish, Published, Request, RequestResult, Response};
+use corelog_engine::request::{Publish, PublishResults, Published, Request, Response};
 use corelog_engine::share::Contract;
 use corelog_engine::tenant::{Action, TopicAccess, TransactionAccess};
-use corelog_engine::time::{CLOCK_TOLERANCE_MS, Monotonic, Now, Wall};
+use corelog_engine::time::{CLOCK_TOLERANCE_MS, Monotonic, Wall};
 use corelog_engine::transaction::TransactionRef;
 use corelog_runtime::{clock, tenants, yield_now};
 
@@ -67,11 +68,14 @@ const INVALID_INDEX_BYTES: usize = 64;
 /// The memory that a response needs for the message about an invalid record, in bytes.
 const INVALID_CAUSE_BYTES: usize = 768;
 
+/// The publishes for which a new group has room.
+const GROUP_CAPACITY: usize = 4;
+
 /// An admitted produce request. It must be kept until all of its batches have completed.
 pub struct Produce {
     service: Service,
     /// The time against which all record timestamps of the request are checked.
-    received: Wall,
+    received: Reception,
     deadline: Monotonic,
     ignores_min_insync: bool,
     transaction: Option<TransactionRef>,
@@ -84,25 +88,69 @@ pub struct Produce {
     invalid_record_limit: InvalidRecordLimit,
     invalid_records: Option<Box<InvalidRecords>>,
     key_check: Option<(TopicId, KeyCheck)>,
-    unsent: Vec<UnsentGroup>,
+    groups: Vec<Group>,
+    /// The groups before this index are sent.
+    dispatched: usize,
     /// The cores to which a group could not be sent, each with the reason.
     unreachable: Vec<(Owner, Rejection)>,
-    timer: Rc<AckTimer>,
+    timer: AckTimer,
 }
 
-/// The submitted batches for one core.
-struct UnsentGroup {
+/// The batches that travel to one core in one message.
+struct Group {
     owner: Owner,
-    publishes: Vec<Publish>,
-    bytes: usize,
-    response: Rc<GroupResponse>,
+    state: GroupState,
 }
 
-/// The response that the batches of a group share.
-struct GroupResponse {
-    timer: Rc<AckTimer>,
-    pending: Cell<Option<PendingResponse>>,
-    result: OnceCell<RequestResult>,
+enum GroupState {
+    Unsent {
+        publishes: Vec<Publish>,
+        bytes: usize,
+    },
+    Sent(PendingResponse),
+    Answered(Result<PublishResults, Rejection>),
+}
+
+/// What must happen before the next batch is submitted.
+enum NextStep {
+    Nothing,
+    /// The batch's group is full.
+    Send,
+    /// Later batches could overtake this one.
+    AwaitResult,
+}
+
+/// A validation that needs to wait, to pay or to report an error.
+struct UnfinishedValidation {
+    validator: BatchValidator,
+    /// The result of its first step, if that was taken.
+    progress: Option<Result<Progress, PublishRejection>>,
+}
+
+/// The moment at which a publish was received.
+#[derive(Clone, Copy)]
+struct Reception {
+    time: Wall,
+    /// After a step of the system clock, the cluster time follows it later than the producers on this machine do.
+    behind_ms: u64,
+}
+
+impl Reception {
+    fn now() -> Self {
+        let system = clock::system();
+        let time = clock::correct_after_sleep(system);
+        let behind_ms = system.wall.0.saturating_sub(time.0);
+        Self { time, behind_ms }
+    }
+
+    fn rules(self, settings: &TopicSettings) -> PublishRules {
+        let mut rules = PublishRules::for_topic(settings, self.time);
+        let (_, latest_ms) = &mut rules.timestamps_ms;
+        if self.behind_ms > CLOCK_TOLERANCE_MS {
+            *latest_ms = latest_ms.saturating_add_unsigned(self.behind_ms);
+        }
+        rules
+    }
 }
 
 /// A topic that the principal may write to.
@@ -151,18 +199,15 @@ pub struct ProduceTarget {
 }
 
 impl ProduceTarget {
-    /// Another partition of the same topic, if it existed when the topic was authorized.
-    pub fn sibling(&self, index: i32) -> Option<Self> {
-        let index = u32::try_from(index)
-            .ok()
-            .filter(|index| *index < self.partition_count)?;
-        Some(Self {
-            partition: PartitionId {
-                partition: PartitionIndex(index),
-                ..self.partition
-            },
-            ..self.clone()
-        })
+    /// Changes to another partition of the same topic. Returns `false` unless it existed when the topic was authorized.
+    pub fn select(&mut self, index: i32) -> bool {
+        match u32::try_from(index) {
+            Ok(index) if index < self.partition_count => {
+                self.partition.partition = PartitionIndex(index);
+                true
+            }
+            _ => false,
+        }
     }
 
     /// Whether the topic's contract relies on the order of each key, as an ordered or a versioned one does.
@@ -176,17 +221,10 @@ impl ProduceTarget {
         Self { routing, ..self }
     }
 
-    /// Names the default hash of the producer's client library, if that is known.
-    pub fn with_client_default(self, client_default: Option<KeyHash>) -> Self {
-        Self {
-            client_default,
-            ..self
-        }
-    }
-
-    /// Sets [`KeyCheck::grace_ms`].
-    pub fn with_grace(self, grace_ms: u16) -> Self {
-        Self { grace_ms, ..self }
+    /// Names the default hash of the producer's client library, if that is known, and its [`KeyCheck::grace_ms`].
+    pub fn set_library(&mut self, default_hash: Option<KeyHash>, grace_ms: u16) {
+        self.client_default = default_hash;
+        self.grace_ms = grace_ms;
     }
 
     /// Lifts `max.message.bytes` for a batch that the broker itself filled up to that limit. The overhead
@@ -197,37 +235,10 @@ impl ProduceTarget {
     }
 }
 
-/// A batch that is submitted for its partition's leader.
-pub struct PendingPublish(Route);
-
-enum Route {
-    /// With this index in a group.
-    Grouped(Rc<GroupResponse>, usize),
-    Completed(Box<Result<Published, PublishRejection>>),
-}
-
-impl PendingPublish {
-    /// Waits until the batch meets the topic's durability requirement or fails. It must follow [`Produce::dispatch`], and the
-    /// batches of a request must be awaited one after another.
-    pub async fn response(self) -> Result<Published, PublishRejection> {
-        let (group, index) = match self.0 {
-            Route::Grouped(group, index) => (group, index),
-            Route::Completed(result) => return *result,
-        };
-        if let Some(pending) = group.pending.take() {
-            let result = pending.await;
-            group.timer.observe(&result);
-            group.result.get_or_init(|| result);
-        }
-        let result = match group.result.get() {
-            Some(Ok(Response::PublishResults(results))) => results.get(index).cloned(),
-            Some(Ok(Response::Published(published))) if index == 0 => Some(Ok(published.clone())),
-            Some(Err(rejection)) => Some(Err(*rejection)),
-            _ => None,
-        };
-        // If a faulty peer has sent another response, the outcome is unknown.
-        Ok(result.ok_or(Rejection::RequestTimedOut)??)
-    }
+/// A batch that is submitted for its partition's leader. See [`Produce::result`].
+pub struct PendingPublish {
+    group: usize,
+    index: usize,
 }
 
 impl Produce {
@@ -245,6 +256,7 @@ impl Produce {
     }
 
     /// The invalid records of the batch that [`Self::submit`] has just rejected, if the memory to report them is available.
+    #[inline]
     pub fn take_invalid_records(&mut self) -> Option<Box<InvalidRecords>> {
         let invalid = self.invalid_records.take()?;
         let indexes = invalid.indexes.len();
@@ -279,7 +291,7 @@ impl Produce {
             Ok(ProduceTarget {
                 partition: resolve_partition(topic, index)?,
                 partition_count: topic.partition_count(),
-                rules: publish_rules(&topic.settings, self.received),
+                rules: self.received.rules(&topic.settings),
                 routing: topic.key_routing(),
                 client_default: None,
                 grace_ms: 0,
@@ -315,22 +327,86 @@ impl Produce {
     /// If the batch was not sent, and is therefore certainly not stored.
     pub async fn submit(
         &mut self,
-        target: ProduceTarget,
+        target: &ProduceTarget,
         records: Bytes,
         follows_rejected: bool,
     ) -> Result<PendingPublish, PublishRejection> {
         if let Some(rejection) = self.quota_rejection {
             return Err(rejection.into());
         }
-        let partition = target.partition;
+        tenants::yield_if_due().await;
         let received = records.len();
-        let (batches, key_check) = self.prepare_batches(records, target).await?;
+        let batches = match self.validate_at_once(records, target) {
+            Ok(batches) => batches,
+            // Boxing keeps the state of the waits out of every publish's future.
+            Err(unfinished) => {
+                Box::pin(self.prepare_batches(*unfinished, received, target)).await?
+            }
+        };
+        let (pending, next) =
+            self.enqueue(target.partition, batches, received, follows_rejected)?;
+        match next {
+            NextStep::Nothing => {}
+            NextStep::Send => self.send(pending.group).await,
+            NextStep::AwaitResult => {
+                self.dispatch().await;
+                self.until_answered(pending.group).await;
+            }
+        }
+        Ok(pending)
+    }
+
+    /// Waits until a batch meets the topic's durability requirement or fails. It must follow [`Self::dispatch`].
+    pub async fn result(&mut self, pending: PendingPublish) -> Result<Published, PublishRejection> {
+        self.until_answered(pending.group).await;
+        // If a faulty peer has sent another response, the outcome is unknown.
+        let unknown = Err(Rejection::RequestTimedOut);
+        let result = match &mut self.groups[pending.group].state {
+            GroupState::Answered(Ok(results)) => match results.get_mut(pending.index) {
+                Some(result) => std::mem::replace(result, unknown),
+                None => unknown,
+            },
+            GroupState::Answered(Err(rejection)) => Err(*rejection),
+            GroupState::Unsent { .. } | GroupState::Sent(_) => {
+                unreachable!("a batch was awaited before it was dispatched")
+            }
+        };
+        Ok(result?)
+    }
+
+    fn until_answered(&mut self, group: usize) -> impl Future<Output = ()> {
+        poll_fn(move |context| {
+            let state = &mut self.groups[group].state;
+            if let GroupState::Sent(pending) = state {
+                let results =
+                    ready!(Pin::new(pending).poll(context)).map(|response| match response {
+                        Response::PublishResults(results) => results,
+                        Response::Published(published) => vec![Ok(published)],
+                        _ => Vec::new(),
+                    });
+                if let Ok(results) = &results {
+                    self.timer.observe(results);
+                }
+                *state = GroupState::Answered(results);
+            }
+            Poll::Ready(())
+        })
+    }
+
+    /// Charges validated batches that arrived as `received` bytes, and adds them to the group of their core.
+    fn enqueue(
+        &mut self,
+        partition: PartitionId,
+        batches: VerifiedBatches,
+        received: usize,
+        follows_rejected: bool,
+    ) -> Result<(PendingPublish, NextStep), Rejection> {
         let is_transactional = |batch: &VerifiedBatch| batch.header.attributes.is_transactional();
         let transaction = match &self.transaction {
             _ if !batches.batches().iter().any(is_transactional) => None,
             Some(transaction) => Some(Box::new(transaction.clone())),
             // The batch is transactional, but the request names no transactional id that could be authorized.
-            None => return Err(Rejection::TransactionalIdAuthorizationFailed.into()),
+            None => return Err(Rejection::TransactionalIdAuthorizationFailed),
         };
         let meter = &self.service.meter;
         let stored = batches.bytes().len();
@@ -343,7 +419,28 @@ impl Produce {
         meter.charge_batch(batches.record_count(), bytes);
         // A leader holds a batch while it pins its payloads, and keeps later ones behind it only by producer id.
         let is_barrier = !batches.references().is_empty() && batches.start().is_none();
-        let publish = Publish {
+        let owner = self.service.find_owner(partition)?;
+        let recent = &self.groups[self.dispatched..];
+        let latest = recent.iter().rposition(|group| group.owner == owner);
+        let group = match latest {
+            Some(index) if matches!(recent[index].state, GroupState::Unsent { .. }) => {
+                self.dispatched + index
+            }
+            _ => {
+                let state = GroupState::Unsent {
+                    publishes: Vec::with_capacity(GROUP_CAPACITY),
+                    bytes: 0,
+                };
+                self.groups.push(Group { owner, state });
+                self.groups.len() - 1
+            }
+        };
+        let GroupState::Unsent { publishes, bytes } = &mut self.groups[group].state else {
+            unreachable!("a batch joins a group that was sent")
+        };
+        let index = publishes.len();
+        *bytes += stored;
+        publishes.push(Publish {
             partition,
             batches,
             leader_epoch: None,
@@ -352,78 +449,108 @@ impl Produce {
             ignores_min_insync: self.ignores_min_insync,
             transaction,
             serial: None,
-            key_check,
-        };
-        let pending = PendingPublish(self.enqueue(publish).await?);
-        if !is_barrier {
-            return Ok(pending);
-        }
-        self.dispatch().await;
-        Ok(PendingPublish(Route::Completed(Box::new(
-            pending.response().await,
-        ))))
-    }
-
-    /// Adds a publish to the group of its core.
-    async fn enqueue(&mut self, publish: Publish) -> Result<Route, Rejection> {
-        let owner = self.service.find_owner(publish.partition)?;
-        let known = self.unsent.iter().position(|group| group.owner == owner);
-        let position = known.unwrap_or_else(|| {
-            self.unsent.push(UnsentGroup {
-                owner,
-                publishes: Vec::new(),
-                bytes: 0,
-                response: Rc::new(GroupResponse {
-                    timer: Rc::clone(&self.timer),
-                    pending: Cell::new(None),
-                    result: OnceCell::new(),
-                }),
-            });
-            self.unsent.len() - 1
+            key_check: self.key_check.map(|(_, check)| check),
         });
-        let group = &mut self.unsent[position];
-        let bytes = publish.batches.bytes().len();
-        let route = Route::Grouped(Rc::clone(&group.response), group.publishes.len());
-        group.publishes.push(publish);
-        group.bytes += bytes;
-        let shard = &self.service.shard;
-        let is_full = |image: &Image| is_group_full(image, group.publishes.len(), group.bytes);
-        if bytes >= LARGE_PUBLISH_BYTES || shard.image(is_full) {
-            let group = self.unsent.swap_remove(position);
-            self.send(group).await;
-        }
-        Ok(route)
+        let is_full = |image: &Image| is_group_full(image, publishes.len(), *bytes);
+        let next = if is_barrier {
+            NextStep::AwaitResult
+        } else if stored >= LARGE_PUBLISH_BYTES || self.service.shard.image(is_full) {
+            NextStep::Send
+        } else {
+            NextStep::Nothing
+        };
+        Ok((PendingPublish { group, index }, next))
     }
 
     /// Sends the submitted batches that are not sent yet. Waits while the inbox of their core is full.
     pub async fn dispatch(&mut self) {
-        while let Some(group) = self.unsent.pop() {
-            self.send(group).await;
+        while self.dispatched < self.groups.len() {
+            self.send(self.dispatched).await;
+            self.dispatched += 1;
         }
     }
 
-    async fn send(&mut self, group: UnsentGroup) {
-        let owner = group.owner;
+    /// Sends a group, unless it was sent already.
+    async fn send(&mut self, group: usize) {
+        let Group { owner, state } = &mut self.groups[group];
+        let GroupState::Unsent { publishes, .. } = state else {
+            return;
+        };
+        let (owner, publishes) = (*owner, std::mem::take(publishes));
         let shard = &self.service.shard;
         // The client will retry the group that could not be sent, and this one must not overtake it (invariant 5).
         if let Some((_, rejection)) = self.unreachable.iter().find(|(known, _)| *known == owner) {
-            return group
-                .response
-                .pending
-                .set(Some(PendingResponse::rejected(*rejection)));
+            *state = GroupState::Answered(Err(*rejection));
+            return;
         }
-        let pending = if owner.broker == shard.settings().broker {
-            shard.send_publishes(owner.core, group.publishes).await
-        } else {
-            let request = Request::Publishes(owner.core, group.publishes);
+        let pending = if owner.broker != shard.settings().broker {
+            let request = Request::Publishes(owner.core, publishes);
             shard.send_from(self.service.request_origin(), owner, request)
+        } else if owner.core == shard.core() {
+            shard.publish_here(publishes)
+        } else {
+            shard.send_publishes(owner.core, publishes).await
         };
-        self.unreachable
-            .extend(pending.rejection().map(|rejection| (owner, rejection)));
-        group.response.pending.set(Some(pending));
+        if let Some(rejection) = pending.rejection() {
+            self.unreachable.push((owner, rejection));
+        }
+        *state = GroupState::Sent(pending);
     }
 
-    /// Validates a publish and applies the topic's compression. If that enlarges the batches, the additional memory is
+    /// Starts to validate a publish. Returns its batches if they are valid as they are, and needed no decompression.
+    fn validate_at_once(
+        &mut self,
+        bytes: Bytes,
+        target: &ProduceTarget,
+    ) -> Result<VerifiedBatches, Box<UnfinishedValidation>> {
+        let mut rules = target.rules;
+        // Recompression holds the decompressed batch and its output at the same time. A mirror's batch is never
+        // recompressed, and may exceed the limit of its source by a message id.
+        let memory_bytes = self.service.shard.settings().resources.memory_bytes;
+        let copy_bytes = if rules.mirror_source.is_some() {
+            memory_bytes
+        } else {
+            memory_bytes / 2
+        };
+        rules.decompressed_bytes_max = rules.decompressed_bytes_max.min(copy_bytes);
+        let received = bytes.len();
+        let mut validator = BatchValidator::new(bytes, rules);
+        validator.list_invalid_records(self.invalid_record_limit);
+        if let Some(routing) = &target.routing {
+            let partition = target.partition.partition.get();
+            validator.check_keys(routing.clone(), partition, target.client_default);
+        }
+        if received > INLINE_VALIDATION_BYTES_MAX {
+            return Err(Box::new(UnfinishedValidation {
+                validator,
+                progress: None,
+            }));
+        }
+        match validator.step(VALIDATION_SLICE_BYTES) {
+            Ok(Progress::Done(batches))
+                if validator.decompressed_bytes() == 0
+                    && batches.bytes().len() <= received
+                    && validator
+                        .compression()
+                        .is_none_or(|to| batches.uses_codec(to.codec)) =>
+            {
+                self.note_key_check(&validator, target);
+                Ok(batches)
+            }
+            progress => Err(Box::new(UnfinishedValidation {
+                validator,
+                progress: Some(progress),
+            })),
+        }
+    }
+
+    fn note_key_check(&mut self, validator: &BatchValidator, target: &ProduceTarget) {
+        let grace_ms = target.grace_ms;
+        let key_check = (validator.key_check()).map(|check| KeyCheck { grace_ms, ..check });
+        self.key_check = key_check.map(|check| (target.partition.topic, check));
+    }
+
+    /// Completes a validation and applies the topic's compression. If that enlarges the batches, the additional memory is
     /// reserved until the request completes.
     ///
     /// # Errors
@@ -431,34 +558,25 @@ impl Produce {
     /// [`Rejection::Throttled`] if the tenant cannot pay for the decompression.
     async fn prepare_batches(
         &mut self,
-        bytes: Bytes,
-        target: ProduceTarget,
-    ) -> Result<(VerifiedBatches, Option<KeyCheck>), PublishRejection> {
-        let mut rules = target.rules;
-        // Recompression holds the decompressed batch and its output at the same time. A mirror's batch is never
-        // recompressed, and may exceed the limit of its source by a message id.
-        let copies = if rules.mirror_source.is_some() { 1 } else { 2 };
-        rules.decompressed_bytes_max = rules
-            .decompressed_bytes_max
-            .min(self.service.shard.settings().resources.memory_bytes / copies);
+        UnfinishedValidation {
+            mut validator,
+            progress: mut first_step,
+        }: UnfinishedValidation,
+        received: usize,
+        target: &ProduceTarget,
+    ) -> Result<VerifiedBatches, PublishRejection> {
+        let batch_bytes_max = target.rules.batch_bytes_max;
         let mut cost = BatchCost {
-            received: bytes.len(),
+            received,
             decompressed: 0,
-            charged: bytes.len(),
+            charged: received,
         };
-        let mut validator = BatchValidator::new(bytes, rules);
-        validator.list_invalid_records(self.invalid_record_limit);
-        if let Some(routing) = target.routing {
-            validator.check_keys(
-                routing,
-                target.partition.partition.get(),
-                target.client_default,
-            );
-        }
         let mut rewritten = None;
         let mut batches = loop {
             let publisher = self.service.publisher();
-            let progress = publisher.validate(&mut validator, cost.received).await;
+            let progress = publisher
+                .validate(&mut validator, received, first_step.take())
+                .await;
             cost.decompressed = validator.decompressed_bytes();
             self.invalid_records = validator.take_invalid_records();
             let mut progress = progress.inspect_err(|_| self.count_invalid_batch());
@@ -484,8 +602,8 @@ impl Produce {
             && !batches.uses_codec(compression.codec)
         {
             let _permit = self.service.shard.validation_permits.acquire().await;
-            let recompress = move || batches.recompress(compression, rules.batch_bytes_max);
-            let recompressed = Box::pin(self.service.meter.offload(recompress)).await;
+            let recompress = move || batches.recompress(compression, batch_bytes_max);
+            let recompressed = self.service.meter.offload(recompress).await;
             batches = recompressed.inspect_err(|_| self.count_invalid_batch())?;
         }
         drop(rewritten);
@@ -499,10 +617,8 @@ impl Produce {
             self.pay(&mut cost, stored).await?;
             self.reservations.push(reservation);
         }
-        let grace_ms = target.grace_ms;
-        let key_check = (validator.key_check()).map(|check| KeyCheck { grace_ms, ..check });
-        self.key_check = key_check.map(|check| (target.partition.topic, check));
-        Ok((batches, key_check))
+        self.note_key_check(&validator, target);
+        Ok(batches)
     }
 
     /// Reserves the memory that the batches take beyond their size as received.
@@ -551,24 +667,13 @@ impl Service {
     }
 }
 
-/// The rules for a publish at the cluster time `now`.
-fn publish_rules(settings: &TopicSettings, now: Wall) -> PublishRules {
-    let mut rules = PublishRules::for_topic(settings, now);
-    // After a step of the system clock, the cluster time follows it later than the producers on this machine do.
-    let behind_ms = clock::system().wall.0.saturating_sub(now.0);
-    let (_, latest_ms) = &mut rules.timestamps_ms;
-    if behind_ms > CLOCK_TOLERANCE_MS {
-        *latest_ms = latest_ms.saturating_add_unsigned(behind_ms);
-    }
-    rules
-}
-
 impl Publisher<'_> {
     /// Admits a produce request that began to arrive at `arrived_at` and was complete at `now`. See [`Publish::ignores_min_insync`].
+    #[inline]
     pub fn begin(
         self,
         arrived_at: Monotonic,
-        now: Now,
+        now: Monotonic,
         timeout_ms: u64,
         ignores_min_insync: bool,
     ) -> Result<Produce, Rejection> {
@@ -580,8 +685,8 @@ impl Publisher<'_> {
             .map_err(|rejection| self.service.meter.count(rejection))?;
         Ok(Produce {
             service: self.service.clone(),
-            received: clock::wall_after_sleep(),
-            deadline: now.monotonic.plus_ms(timeout_ms),
+            received: Reception::now(),
+            deadline: now.plus_ms(timeout_ms),
             ignores_min_insync,
             transaction: None,
             reservations: Vec::new(),
@@ -590,7 +695,8 @@ impl Publisher<'_> {
             invalid_record_limit: InvalidRecordLimit::default(),
             invalid_records: None,
             key_check: None,
-            unsent: Vec::new(),
+            groups: Vec::with_capacity(1),
+            dispatched: 0,
             unreachable: Vec::new(),
             timer: AckTimer::new(
                 &self.service.shard,
@@ -612,7 +718,7 @@ impl Publisher<'_> {
             Ok(WritableTopic {
                 id: topic.id,
                 partitions: topic.partition_count(),
-                rules: publish_rules(&topic.settings, clock::wall_after_sleep()),
+                rules: Reception::now().rules(&topic.settings),
                 routing: topic.key_routing(),
                 keeps_key_order: topic.keeps_key_order(),
                 order: topic.settings.contract(),
@@ -661,20 +767,28 @@ impl Publisher<'_> {
         Ok(producer)
     }
 
-    /// Validates one or more whole batches of a publish of `received_bytes`.
+    /// Validates one or more whole batches of a publish of `received_bytes`. `first_step` is the result of the validator's
+    /// first step, if the caller has just taken it.
     async fn validate(
         self,
         validator: &mut BatchValidator,
         received_bytes: usize,
+        mut first_step: Option<Result<Progress, PublishRejection>>,
     ) -> Result<Progress, PublishRejection> {
-        tenants::yield_if_due().await;
-        let start_bytes = validator.decompressed_bytes();
+        let mut start_bytes = 0;
+        if first_step.is_none() {
+            tenants::yield_if_due().await;
+            start_bytes = validator.decompressed_bytes();
+        }
         let mut permit = None;
         let permits = &self.service.shard.validation_permits;
         loop {
-            let earlier_bytes = validator.decompressed_bytes();
+            let mut earlier_bytes = validator.decompressed_bytes();
             let progress;
-            if received_bytes.max(earlier_bytes - start_bytes) > INLINE_VALIDATION_BYTES_MAX {
+            if let Some(taken) = first_step.take() {
+                (earlier_bytes, progress) = (0, taken);
+            } else if received_bytes.max(earlier_bytes - start_bytes) > INLINE_VALIDATION_BYTES_MAX
+            {
                 if permit.is_none() {
                     permit = Some(permits.acquire().await);
                 }
@@ -684,8 +798,7 @@ impl Publisher<'_> {
                     let progress = moved.step(OFFLOADED_SLICE_BYTES);
                     (moved, progress)
                 };
-                // Boxing keeps the state of this rare case out of every publish's future.
-                (*validator, progress) = Box::pin(self.service.meter.offload(step)).await;
+                (*validator, progress) = self.service.meter.offload(step).await;
             } else {
                 progress = validator.step(VALIDATION_SLICE_BYTES);
             }

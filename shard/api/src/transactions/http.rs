@@ -150,11 +150,12 @@ async fn prepare(context: &mut RequestContext, id: &str) -> Result<Prepared, Pro
     let produce = if plan.batches.is_empty() {
         None
     } else {
-        Some(
-            service
-                .publisher()
-                .begin(context.arrived_at, now, PUBLISH_TIMEOUT_MS, false)?,
-        )
+        Some(service.publisher().begin(
+            context.arrived_at,
+            now.monotonic,
+            PUBLISH_TIMEOUT_MS,
+            false,
+        )?)
     };
     Ok(Prepared {
         request,
@@ -245,7 +246,7 @@ async fn write(
                 let bytes = std::mem::take(&mut batch.bytes);
                 let target = target.allow_codec_overhead();
                 let copy = (!service.is_standalone()).then(|| (target.clone(), bytes.clone()));
-                match produce.submit(target, bytes, false).await {
+                match produce.submit(&target, bytes, false).await {
                     Err(error) if error.rejection != Rejection::NotLeader => {
                         return Err(error.rejection.into());
                     }
@@ -256,7 +257,7 @@ async fn write(
             // A batch is repeated only once all earlier ones are stored, and its sequence prevents a duplicate.
             let mut has_repeated = false;
             for (index, copy, submitted) in pending {
-                let mut outcome = async { submitted?.response().await }.await;
+                let mut outcome = async { produce.result(submitted?).await }.await;
                 let mut backoff = CUTOVER_BACKOFF_MIN;
                 let mut follows_gap = has_repeated;
                 while let (Err(error), Some((target, bytes))) = (&outcome, &copy)
@@ -269,9 +270,9 @@ async fn write(
                         backoff = CUTOVER_BACKOFF_MAX.min(2 * backoff);
                     }
                     has_repeated = true;
-                    let submitted = produce.submit(target.clone(), bytes.clone(), false).await;
+                    let submitted = produce.submit(target, bytes.clone(), false).await;
                     produce.dispatch().await;
-                    outcome = async { submitted?.response().await }.await;
+                    outcome = async { produce.result(submitted?).await }.await;
                 }
                 let published = outcome.map_err(|error| error.rejection)?;
                 first_offsets[index] = published.first_offset;

@@ -5,12 +5,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use corelog_engine::intake::LARGE_PUBLISH_BYTES;
 use corelog_engine::producer::ConnectionOrder;
 use corelog_engine::time::Monotonic;
 use corelog_net::kafka::{Addressing, TopicKey};
-use corelog_runtime::{Stream, clock, spawn_local, tenants, timeout};
+use corelog_runtime::{Stream, clock, end_stage, spawn_local, tenants, timeout};
 use corelog_wire::frame::{HeaderError, decode_request_header, encode_unsupported_api_versions};
-use corelog_wire::{ApiKey, DecodeLimits};
+use corelog_wire::{ApiKey, DecodeLimits, WireString};
 
 use super::frame_reader::FrameReader;
 use super::oversized::read_without_records;
@@ -190,15 +191,19 @@ async fn read_request(
     slot: &ConnectionSlot,
 ) -> Result<(), Disconnect> {
     let refresh = &connection.refresh;
-    let cutover = async {
-        (refresh.until_close(&connection.shard, queue.drained())).await;
-        if !refresh.is_half_closed() {
-            return Err(Disconnect::Cutover);
-        }
-        connection.stream.shutdown_write().map_err(Disconnect::Io)?;
-        std::future::pending().await
+    let bytes = if refresh.is_watching() {
+        let cutover = async {
+            (refresh.until_close(&connection.shard, queue.drained())).await;
+            if !refresh.is_half_closed() {
+                return Err(Disconnect::Cutover);
+            }
+            connection.stream.shutdown_write().map_err(Disconnect::Io)?;
+            std::future::pending().await
+        };
+        futures_lite::future::or(cutover, reader.next_length(|| queue.is_idle())).await?
+    } else {
+        reader.next_length(|| queue.is_idle()).await?
     };
-    let bytes = futures_lite::future::or(cutover, reader.next_length(|| queue.is_idle())).await?;
     let mut arrived_at = clock::monotonic();
     connection.service.assign_task();
     tenants::yield_if_due().await;
@@ -231,7 +236,7 @@ async fn read_request(
     if api == Some(ApiKey::SaslHandshake) {
         connection
             .throttle
-            .admit(&connection.service, api, bytes)
+            .admit(&connection.service, api, bytes, clock::monotonic())
             .await?;
         queue.drained().await;
         let exchange = Exchange::new(
@@ -272,7 +277,7 @@ async fn read_request(
     let throttled_from = clock::monotonic();
     let (throttle, admitted) = connection
         .throttle
-        .admit(&connection.service, api, bytes)
+        .admit(&connection.service, api, bytes, throttled_from)
         .await?;
     // A tenant above its quota must not raise the broker's latency.
     arrived_at.0 += clock::monotonic().0.saturating_sub(throttled_from.0);
@@ -294,6 +299,10 @@ async fn read_request(
         return Err(Disconnect::TooLarge(bytes));
     };
     refresh.on_request(!queue.is_idle());
+    // A large publish is handled while it is still in the CPU's cache.
+    if api == Some(ApiKey::Produce) && bytes < LARGE_PUBLISH_BYTES {
+        end_stage().await;
+    }
     let started =
         start_request(connection, queue, frame, is_oversized, throttle, arrived_at).await?;
     queue.push(InFlightRequest {
@@ -342,7 +351,7 @@ async fn start_request(
         }
         Err(error) => return Err(Disconnect::Header(error)),
     };
-    let mut call = Call {
+    let call = Call {
         shard: Rc::clone(&connection.shard),
         service: connection.service.clone(),
         arrived_at,
@@ -357,17 +366,45 @@ async fn start_request(
         covered_bytes: 2 * body.len(),
         response_memory: Rc::clone(&connection.response_memory),
     };
-    let name = header.api.name();
-    connection
-        .shard
-        .counters
-        .increment(Counter::KafkaRequest(name));
     let api = header.api;
+    let counters = &connection.shard.counters;
+    counters.count_kafka_request(api.code(), api.name());
+    if api == ApiKey::Produce
+        && let Some(plan) = request_limits::decode_small(&call, &body)
+    {
+        call.check_session(api)?;
+        return Ok(Started {
+            pending: dispatch::start_produce(connection, call, header.client_id, plan, body).await,
+            entry_reservation: None,
+            is_barrier: false,
+        });
+    }
+    // Boxing keeps the state of all other handlers out of a publish's future.
+    Box::pin(start_measured(
+        connection,
+        queue,
+        call,
+        api,
+        header.client_id,
+        body,
+    ))
+    .await
+}
+
+/// Starts a request once it is known to be within the limits, and has the memory for its entries.
+async fn start_measured(
+    connection: &Connection,
+    queue: &ResponseQueue,
+    mut call: Call,
+    api: ApiKey,
+    client_id: Option<WireString>,
+    body: Bytes,
+) -> Result<Started, Disconnect> {
     let size = request_limits::check(&call, api, &body)?;
     let entry_reservation = request_limits::reserve_entries(&mut call, api, size, queue).await;
     let pending = match size.exceeded {
         Some(limit) => Pending::Ready(request_limits::respond(&call, api, body, limit)),
-        None => dispatch::handle_request(connection, call, api, header.client_id, body).await?,
+        None => dispatch::handle_request(connection, call, api, client_id, body).await?,
     };
     Ok(Started {
         pending,

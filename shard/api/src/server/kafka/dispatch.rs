@@ -7,6 +7,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use corelog_net::kafka::produce::ProducePlan;
 use corelog_runtime::tenants::ENTRIES_PER_POLL;
 use corelog_wire::{
     ApiKey, ApiVersionsRequest, DecodeLimits, JoinGroupRequest, Message, MetadataRequest, Reader,
@@ -54,6 +55,27 @@ pub(super) const fn is_barrier(api: ApiKey, entries: usize) -> bool {
     )
 }
 
+/// Starts a Produce request, which was decoded from `body`.
+#[inline(always)]
+pub(super) fn start_produce(
+    connection: &Connection,
+    call: Call,
+    client_id: Option<WireString>,
+    plan: ProducePlan,
+    body: Bytes,
+) -> impl Future<Output = Pending> {
+    connection.library.observe_client_id(client_id.as_ref());
+    // The log takes over a buffer that is not shared. With several batches, the last would keep the whole frame in the cache.
+    let frame = (plan.partitions.len() > 1).then_some(body);
+    produce::kafka::produce(
+        &connection.producer_order,
+        &connection.refresh,
+        call,
+        plan,
+        frame,
+    )
+}
+
 /// Decodes the request body and calls the API's handler.
 ///
 /// # Errors
@@ -69,11 +91,8 @@ pub(super) async fn handle_request(
     let version = call.version;
     Ok(match api {
         ApiKey::Produce => {
-            connection.library.observe_client_id(client_id.as_deref());
-            // Only the records may keep a reference to the frame's buffer.
-            drop(client_id);
-            let refresh = Rc::clone(&connection.refresh);
-            return produce::kafka::produce(&connection.producer_order, refresh, call, body).await;
+            let plan = ProducePlan::decode(body.clone(), version)?;
+            Box::pin(start_produce(connection, call, client_id, plan, body)).await
         }
         ApiKey::Fetch => {
             let reader = call.reader(client_id);

@@ -1,11 +1,15 @@
 //! Reads request frames from a stream, each into its own buffer.
 
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use corelog_engine::limits::FRAME_BYTES_MAX;
 use corelog_engine::tenant::limits::CLIENT_ID_BYTES_MAX;
-use corelog_runtime::{Stream, timeout};
+use corelog_engine::time::Monotonic;
+use corelog_runtime::{Sleep, Stream, clock, timeout};
 use corelog_wire::ApiKey;
 use corelog_wire::frame::frame_length;
 
@@ -52,6 +56,8 @@ pub(super) struct FrameReader {
     start: usize,
     end: usize,
     unread_length: Option<usize>,
+    /// Expires at or before the end of the idle timeout. It is restarted only then, so that a request needs no timer of its own.
+    idle_timer: Sleep,
 }
 
 impl FrameReader {
@@ -63,6 +69,7 @@ impl FrameReader {
             start: 0,
             end: 0,
             unread_length: None,
+            idle_timer: Sleep::new(IDLE_TIMEOUT),
         }
     }
 
@@ -74,20 +81,50 @@ impl FrameReader {
         if let Some(length) = self.unread_length.take() {
             return Ok(length);
         }
-        while self.end == self.start {
-            let Some(read) = timeout(IDLE_TIMEOUT, self.receive(HEAD_BYTES)).await else {
-                if is_idle() {
-                    return Err(Disconnect::Idle);
-                }
-                continue;
-            };
-            read?;
+        if self.end == self.start {
+            let mut since = None;
+            poll_fn(|context| self.poll_head(context, &mut since, &is_idle)).await?;
         }
-        self.fill(PREFIX_BYTES, HEAD_BYTES).await?;
+        if self.end - self.start < PREFIX_BYTES {
+            self.fill(PREFIX_BYTES, HEAD_BYTES).await?;
+        }
         let mut prefix = [0; PREFIX_BYTES];
         prefix.copy_from_slice(&self.buffer[self.start..self.start + PREFIX_BYTES]);
         self.start += PREFIX_BYTES;
         frame_length(prefix, FRAME_BYTES_MAX).map_err(Disconnect::Frame)
+    }
+
+    /// Receives the first bytes of a frame into the empty buffer. `since` is the start of the idle timeout.
+    fn poll_head(
+        &mut self,
+        context: &mut Context<'_>,
+        since: &mut Option<Monotonic>,
+        is_idle: impl Fn() -> bool,
+    ) -> Poll<Result<(), Disconnect>> {
+        if let Poll::Ready(count) = self
+            .stream
+            .poll_read(context, &mut self.buffer[..HEAD_BYTES])?
+        {
+            (self.start, self.end) = (0, count);
+            return Poll::Ready(if count == 0 {
+                Err(Disconnect::ClientClosed)
+            } else {
+                Ok(())
+            });
+        }
+        let since = since.get_or_insert_with(clock::monotonic);
+        loop {
+            ready!(Pin::new(&mut self.idle_timer).poll(context));
+            let now = clock::monotonic();
+            let mut remaining = IDLE_TIMEOUT.saturating_sub(Duration::from_micros(now.0 - since.0));
+            if remaining.is_zero() {
+                if is_idle() {
+                    return Poll::Ready(Err(Disconnect::Idle));
+                }
+                (*since, remaining) = (now, IDLE_TIMEOUT);
+            }
+            self.idle_timer = Sleep::new(remaining);
+        }
     }
 
     /// Makes [`Self::next_length`] return the `length` that was just read again.
@@ -100,7 +137,11 @@ impl FrameReader {
     /// # Errors
     /// If the connection is closed, broken or too slow.
     pub async fn peek_api(&mut self, length: usize) -> Result<Option<ApiKey>, Disconnect> {
-        let key = self.fill(length.min(2), HEAD_BYTES).await?.first_chunk();
+        let count = length.min(2);
+        if self.end - self.start < count {
+            self.fill(count, HEAD_BYTES).await?;
+        }
+        let key = self.buffer[self.start..self.start + count].first_chunk();
         Ok(key.and_then(|key| ApiKey::from_code(i16::from_be_bytes(*key))))
     }
 
@@ -209,7 +250,9 @@ impl FrameReader {
                 frame.reserve(length + PREFIX_BYTES - frame.len());
             }
             let target = read_target(frame.len(), length);
-            reservation.grow_to(target).await;
+            if reservation.bytes() < target {
+                reservation.grow_to(target).await;
+            }
             let count = target + PREFIX_BYTES - frame.len();
             if self.stream.read_up_to(frame, count).await? == 0 {
                 return Err(Disconnect::ClientClosed);

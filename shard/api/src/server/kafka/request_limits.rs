@@ -4,6 +4,7 @@
 //! entries of a request therefore reserve memory in addition to its frame.
 
 use bytes::Bytes;
+use corelog_net::kafka::produce::ProducePlan;
 use corelog_wire::frame::encode_any_response;
 use corelog_wire::rejection::reject;
 use corelog_wire::schema::{Measurement, measure};
@@ -33,6 +34,13 @@ const UNRESERVED_BYTES_MAX: usize = 128 << 10;
 /// A request whose entries take more than the budget divided by this number waits for the earlier responses of
 /// its connection.
 const PIPELINED_DIVISOR: usize = 64;
+
+/// Decodes a Produce request that is within all limits and needs no memory for its entries. This spares it [`check`].
+pub(super) fn decode_small(call: &Call, body: &Bytes) -> Option<ProducePlan> {
+    let budget_bytes = call.shard.settings().resources.memory_bytes;
+    let entries_max = budget_bytes.min(UNRESERVED_BYTES_MAX) / ENTRY_BYTES;
+    ProducePlan::decode_small(body.clone(), call.version, entries_max)
+}
 
 /// Counts the entries of a request, and finds a limit that it exceeds.
 pub(super) fn check(call: &Call, api: ApiKey, body: &Bytes) -> Result<Measurement, DecodeError> {

@@ -10,7 +10,7 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Waker};
 
 use corelog_engine::fairness::Share;
 
@@ -96,7 +96,15 @@ impl ResponseQueue {
     }
 
     /// Adds the next request.
-    pub fn push(&self, request: InFlightRequest) {
+    pub fn push(&self, mut request: InFlightRequest) {
+        // The writer waits only if all earlier responses are sent. It sleeps on until this one has made progress.
+        let mut writer = self.state.borrow_mut().writer.take();
+        if let (Some(waker), Pending::Deferred(response)) = (&writer, &mut request.pending) {
+            match response.as_mut().poll(&mut Context::from_waker(waker)) {
+                Poll::Ready(action) => request.pending = Pending::Ready(action),
+                Poll::Pending => writer = None,
+            }
+        }
         let mut state = self.state.borrow_mut();
         debug_assert!(
             state.requests == 0 || !state.ends_with_barrier,
@@ -107,7 +115,7 @@ impl ResponseQueue {
         state.bytes += request.bytes;
         state.queue.push_back(request);
         self.check_invariants(&state);
-        if let Some(writer) = state.writer.take() {
+        if let Some(writer) = writer {
             writer.wake();
         }
     }

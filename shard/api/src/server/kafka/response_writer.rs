@@ -1,11 +1,14 @@
 //! Sends the responses of one connection, and limits how long a slow client can hold their memory.
 
 use std::io::ErrorKind;
+use std::pin::pin;
 use std::time::Duration;
 
+use corelog_engine::time::Monotonic;
 use corelog_runtime::clock::monotonic;
 use corelog_runtime::{Stream, timeout};
 use corelog_wire::EncodedBytes;
+use futures_lite::future::poll_once;
 
 use crate::kafka::call::Disconnect;
 use crate::server::write_pace::WritePace;
@@ -33,17 +36,23 @@ impl ResponseWriter {
     /// # Errors
     /// If the connection is broken, or the client reads too slowly.
     pub async fn send(&mut self, response: EncodedBytes) -> Result<(), Disconnect> {
-        let now = monotonic();
         self.pace.add_bytes(response.bytes_len());
-        self.pace.start_waiting(now);
-        let limit_ms = self
-            .pace
-            .deadline()
-            .map_or(0, |deadline| deadline.ms_since(now));
         let mut parts = response.into_chunks();
-        let write = self.stream.write_all_parts(&mut parts);
-        let written = timeout(Duration::from_millis(limit_ms), write).await;
-        self.pace.finish_response(monotonic());
+        let mut write = pin!(self.stream.write_all_parts(&mut parts));
+        // Nearly every response fits into the socket's buffer, and then needs neither the clock nor a timer.
+        let mut written = poll_once(write.as_mut()).await;
+        let mut now = Monotonic::default();
+        if written.is_none() {
+            now = monotonic();
+            self.pace.start_waiting(now);
+            let limit_ms = self
+                .pace
+                .deadline()
+                .map_or(0, |deadline| deadline.ms_since(now));
+            written = timeout(Duration::from_millis(limit_ms), write).await;
+            now = monotonic();
+        }
+        self.pace.finish_response(now);
         match written {
             None => Err(Disconnect::SlowReader),
             Some(Err(error)) if error.kind() == ErrorKind::TimedOut => Err(Disconnect::SlowReader),
