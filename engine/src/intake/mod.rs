@@ -315,6 +315,8 @@ impl Collector {
 
 #[cfg(test)]
 mod tests {
+    use alloc::vec;
+
     use corelog_batch::{BatchBuilder, BatchOptions};
 
     use super::*;
