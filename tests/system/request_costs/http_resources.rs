@@ -90,7 +90,13 @@ impl Resources {
             "group" => self.consumer_group.clone(),
             "tenant" => TENANT.into(),
             "user" => VICTIM.into(),
+            "name" if route.label == "validate_topic" => topic_name('v'),
             "host" => "*".into(),
+            "password_hashes" => {
+                let (bits, key) =
+                    [(256, "A".repeat(43) + "="), (512, "A".repeat(86) + "==")][index % 2].clone();
+                format!("SCRAM-SHA-{bits}$4096:AAAA${key}:{key}")
+            }
             "resource" => format!("{index:r>255}"),
             _ => return None,
         })

@@ -118,7 +118,8 @@ fn create(secured: &Secured) {
     secured.create_user("shop", "alice", "admin");
     secured.create_user("shop", "bob", "user");
     secured.create_user("default", "dana", "admin");
-    let tenant = json!({ "name": "shop", "weight": 3, "priority": "low", "pool": null, "quotas": { "partitions": 5 } });
+    let quotas = json!({ "partitions": 5 });
+    let tenant = json!({ "name": "shop", "weight": 3, "priority": "low", "pool": null, "quotas": quotas, "own_quotas": quotas });
     assert_eq!(
         secured.get("alice", "/v1/tenants")["tenants"],
         json!([tenant])
