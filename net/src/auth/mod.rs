@@ -12,6 +12,7 @@ pub mod sasl;
 pub mod scram;
 mod signature;
 pub mod token;
+pub mod user_name;
 
 #[cfg(test)]
 mod tests;

@@ -7,6 +7,7 @@ use corelog_engine::tenant::{
     Action, RegistryChange, Role, Rotation, ScramCredential, TenantAccess, User, UserDescription,
     UserPatch,
 };
+use corelog_net::auth::user_name::is_external_subject;
 
 use crate::password_hashing::{Salts, hash_password};
 use crate::service::Service;
@@ -110,6 +111,7 @@ impl Users<'_> {
         let resource = format!("{} tenant={tenant:.128}", describe_user(name))
             + &format!(" role={role:?}").to_lowercase();
         let allows_external_login = self.service.is_operator();
+        check_new_name(name, allows_external_login)?;
         if credentials.is_empty() && !allows_external_login {
             let detail = format!(
                 "user {name:.255} needs a password, because a token or a client certificate can log in only as a user \
@@ -217,13 +219,16 @@ impl Users<'_> {
                         patch,
                     })
                 }
-                Err(_) if creates => Ok(RegistryChange::CreateUser {
-                    name,
-                    tenant: own_tenant,
-                    role: patch.role.unwrap_or(Role::User),
-                    credentials: patch.set_credentials,
-                    allows_external_login,
-                }),
+                Err(_) if creates => {
+                    check_new_name(&name, allows_external_login)?;
+                    Ok(RegistryChange::CreateUser {
+                        name,
+                        tenant: own_tenant,
+                        role: patch.role.unwrap_or(Role::User),
+                        credentials: patch.set_credentials,
+                        allows_external_login,
+                    })
+                }
                 Err(error) => Err(error),
             }
         });
@@ -268,6 +273,16 @@ impl Users<'_> {
     fn user_scope(self) -> Option<TenantId> {
         (!self.service.is_operator()).then_some(self.service.principal().tenant_id)
     }
+}
+
+fn check_new_name(name: &str, is_operator: bool) -> Result<(), DetailedRejection> {
+    if is_operator || !is_external_subject(name) {
+        return Ok(());
+    }
+    let detail = format!(
+        "the name {name:.255} has the form of the subject of a token or a certificate; an operator must create this user"
+    );
+    Err(DetailedRejection::new(Rejection::InvalidRequest, detail))
 }
 
 /// The user, for the audit log. A name with spaces is quoted, so that it cannot imitate the fields after it.
