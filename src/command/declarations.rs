@@ -10,6 +10,7 @@ pub mod format;
 pub mod model;
 mod parallel;
 mod parse;
+mod passwords;
 pub mod plan;
 mod preview;
 mod read;
@@ -41,8 +42,8 @@ use crate::units::counted;
 /// The exit code of `apply --check` if the cluster differs from the files.
 const CODE_DRIFT: u8 = 3;
 
-/// The most losses that the question names. The plan shows all.
-const NAMED_LOSSES_MAX: usize = 5;
+/// The most losses or objects that one message names.
+const NAMED_MAX: usize = 5;
 
 /// Arguments of `export`.
 #[derive(Args, Debug)]
@@ -71,7 +72,7 @@ pub struct ApplyArguments {
     /// Show the plan, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Like --dry-run, but exit with 3 if the plan has a change.
+    /// Like --dry-run, but exit with 3 if the plan has a change, or --prune would delete something.
     #[arg(long, conflicts_with = "dry_run")]
     check: bool,
     /// Also delete what is missing in the lists that the files have. Asks first.
@@ -83,6 +84,9 @@ pub struct ApplyArguments {
     /// Ignore these parts of the files, separated by commas.
     #[arg(long, value_enum, value_delimiter = ',', value_name = "PART")]
     skip: Vec<Part>,
+    /// The directory that has the password files, in a subdirectory for each tenant. Defaults to `passwords` beside the declaring file.
+    #[arg(long, value_name = "DIR")]
+    password_dir: Option<PathBuf>,
     #[command(flatten)]
     confirmation: Confirmation,
     #[command(flatten)]
@@ -169,7 +173,11 @@ fn read_exported(session: &Session, arguments: &ExportArguments) -> Result<Decla
 
 /// Runs `apply`.
 pub fn apply(arguments: &ApplyArguments, output: &Output) -> Result<(), Failure> {
-    let mut declared = parse::read_files(&arguments.files, &arguments.skip)?;
+    let options = parse::Options {
+        skipped: &arguments.skip,
+        password_directory: arguments.password_dir.as_deref(),
+    };
+    let mut declared = parse::read_files(&arguments.files, options)?;
     // An empty file is more likely the output of a failed command than a wish.
     if declared.entries.is_empty() && !declared.covers_cluster && arguments.skip.is_empty() {
         return Err(Failure::usage(
@@ -195,14 +203,19 @@ pub fn apply(arguments: &ApplyArguments, output: &Output) -> Result<(), Failure>
     }
     let count = plan.steps.len();
     let changes = counted(count, "change");
-    if count == 0 {
+    let differences = count + plan.undeclared.len();
+    if differences == 0 {
         output.note("no changes");
         return Ok(());
     } else if arguments.check {
+        let objects = counted(differences, "object");
         return Err(Failure {
             code: CODE_DRIFT,
-            ..Failure::new(format!("the files differ from the cluster by {changes}"))
+            ..Failure::new(format!("the files differ from the cluster in {objects}"))
         });
+    } else if count == 0 {
+        output.note("no changes without --prune");
+        return Ok(());
     } else if arguments.dry_run {
         output.note(&format!("dry run: {changes} planned, and none applied"));
         return Ok(());
@@ -213,10 +226,7 @@ pub fn apply(arguments: &ApplyArguments, output: &Output) -> Result<(), Failure>
     let done = progress.position();
     progress.finish_and_clear();
     performed.map_err(|failure| Failure {
-        message: format!(
-            "{}\napplied {done} of {changes}; the same command applies the rest",
-            failure.message
-        ),
+        message: format!("{}\napplied {done} of {changes}", failure.message),
         ..failure
     })?;
     output.note(&format!("applied {changes}"));
@@ -279,23 +289,36 @@ fn notes(plan: &Plan<'_>, declared: &Declarations, live: &Declarations) -> Vec<S
             "topic",
             "corelog mirror manages, and apply ignores,",
         ),
-        (plan.undeclared, "undeclared object", "--prune would delete"),
     ] {
         notes.extend((count > 0).then(|| format!("{text} {}", counted(count, noun))));
+    }
+    if !plan.undeclared.is_empty() {
+        let count = counted(plan.undeclared.len(), "undeclared object");
+        let names = abridged(plan.undeclared.iter().map(ToString::to_string).collect());
+        notes.push(format!(
+            "--prune would delete {count}: {}",
+            names.join("; ")
+        ));
     }
     notes
 }
 
-/// Says what the plan deletes, if anything.
+fn abridged(mut clauses: Vec<String>) -> Vec<String> {
+    let more = clauses.split_off(clauses.len().min(NAMED_MAX)).len();
+    clauses.extend((more > 0).then(|| format!("and {more} more")));
+    clauses
+}
+
+/// Says what would be lost, if anything.
 fn question(plan: &Plan<'_>) -> Option<String> {
     let deletions = plan
         .steps
         .iter()
         .filter(|step| step.action == Action::Delete);
     let deletions = deletions.count();
-    let mut clauses = Vec::from_iter(plan.steps.iter().filter_map(|step| step.loss.clone()));
-    let more = clauses.split_off(clauses.len().min(NAMED_LOSSES_MAX)).len();
-    clauses.extend((more > 0).then(|| format!("{} lose messages", counted(more, "more topic"))));
+    // The last step is the one that may lock the caller out.
+    let losses = plan.steps.iter().rev().filter_map(|step| step.loss.clone());
+    let mut clauses = abridged(losses.collect());
     if deletions > 0 {
         clauses.insert(
             0,

@@ -259,6 +259,14 @@ fn print_existing(arguments: &CreateArguments, output: &Output) -> Result<bool, 
     if tenant != requested {
         return Ok(false);
     }
+    if let Some(path) = &arguments.change.write_profile
+        && !path.exists()
+    {
+        return Err(Failure::new(format!(
+            "failed to write {}: user {user} already exists, and its password cannot be read; `corelog user alter` with --write-profile sets a new one",
+            path.display()
+        )));
+    }
     let result = json!({ "user": user, "tenant": tenant, "role": role, "status": "exists" });
     output.result(&result, |_| {
         format!("{role} {user} already exists in tenant {tenant}")
@@ -315,6 +323,18 @@ fn create(arguments: &CreateArguments, output: &Output) -> Result<(), Failure> {
     })
 }
 
+/// Whether `request` is known to leave `user` as it is. Only a broker can compare a password.
+fn is_satisfied(request: &ChangeUserRequest, user: &User) -> bool {
+    let has_login = match request.password {
+        Field::Absent => true,
+        Field::Null => user.mechanisms.is_empty(),
+        Field::Text(_) => false,
+    };
+    has_login
+        && request.role.is_none_or(|role| user.role == role)
+        && !(request.old_password.is_some() && user.has_old_password)
+}
+
 fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure> {
     let change = &arguments.change;
     let NameArguments { user, connection } = &change.name;
@@ -339,9 +359,15 @@ fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure> {
             "pass --role, --password-stdin, --write-profile, --no-password or --drop-old-password",
         ));
     }
-    connection
-        .discover()?
-        .call(&operations::change_user(user, &request))?;
+    let brokers = connection.discover()?;
+    // A caller may be allowed to change a user that it cannot describe. The change reports any other error.
+    let before = brokers.call(&operations::describe_user(user));
+    brokers.call(&operations::change_user(user, &request))?;
+    if before.is_ok_and(|before| is_satisfied(&request, &before)) {
+        return output.result(&json!({ "user": user, "status": "unchanged" }), |_| {
+            format!("user {user} is unchanged")
+        });
+    }
     profile.map(PrivateFile::commit).transpose()?;
     output.result(&json!({ "user": user, "status": "altered" }), |_| {
         format!("altered user {user}{}", change.profile_hint())

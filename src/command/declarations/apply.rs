@@ -24,8 +24,8 @@ pub struct Snapshot {
 pub struct Plan<'a> {
     /// In the order of their stages.
     pub steps: Vec<Step<'a>>,
-    /// The number of objects that only a plan that prunes would delete.
-    pub undeclared: usize,
+    /// The objects that only a plan that prunes would delete.
+    pub undeclared: Vec<&'a Object>,
 }
 
 /// Fails if the declarations have anything but `tenant`.
@@ -117,17 +117,16 @@ impl Snapshot {
         if prunes {
             steps.append(&mut deletions);
         }
+        steps.sort_by_key(|step| step.stage(&session.caller.user));
         let comparison = Comparison {
             declared,
             live,
             steps: &steps,
         };
         reject(comparison.conflicts(&self.partition_quotas))?;
-        let mut steps = preview(session, live, &steps)?;
-        steps.sort_by_key(|step| step.stage(&session.caller.user));
         Ok(Plan {
-            steps,
-            undeclared: deletions.len(),
+            steps: preview(session, live, &steps)?,
+            undeclared: deletions.iter().map(|step| step.object).collect(),
         })
     }
 }

@@ -3,14 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_engine::tenant::QuotaScope;
+use corelog_engine::tenant::limits::{ACLS_PER_TENANT_MAX, USERS_PER_TENANT_MAX};
 
-use super::model::{Declarations, Item, Object, PARTITIONS, REPLICATION_FACTOR};
-use super::plan::{Action, Step, dead_letter_topic};
+use super::model::{Declarations, Item, Object, PARTITIONS, Part, REPLICATION_FACTOR, ROLE};
+use super::plan::{Action, PASSWORD, Step, dead_letter_topic};
 
 /// The two states and the steps between them.
 pub struct Comparison<'a> {
     pub declared: &'a Declarations,
     pub live: &'a Declarations,
+    /// In the order of their stages.
     pub steps: &'a [Step<'a>],
 }
 
@@ -19,6 +21,8 @@ impl Comparison<'_> {
     pub fn conflicts(&self, partition_quotas: &BTreeMap<String, u64>) -> Vec<String> {
         let mut errors = Vec::new();
         self.check_users(&mut errors);
+        self.check_operators(&mut errors);
+        self.check_counts(&mut errors);
         self.check_topics(&mut errors);
         self.check_partitions(partition_quotas, &mut errors);
         errors
@@ -56,6 +60,63 @@ impl Comparison<'_> {
                     entry.origin, acl.user
                 ));
             }
+        }
+    }
+
+    /// After each step, an operator must remain, and one with a password if the changed one had one.
+    fn check_operators(&self, errors: &mut Vec<String>) {
+        let live = &self.live.entries;
+        let operators = live
+            .iter()
+            .filter(|(_, entry)| entry.value(ROLE) == Some("operator"));
+        let mut has_password =
+            BTreeMap::from_iter(operators.map(|(user, entry)| (user, entry.password.exists())));
+        for step in self.steps {
+            let before = has_password.remove(step.object);
+            if step.action != Action::Delete && step.entry.value(ROLE) == Some("operator") {
+                let current = live
+                    .get(step.object)
+                    .is_some_and(|user| user.password.exists());
+                let change = step.changes.get(PASSWORD);
+                has_password.insert(
+                    step.object,
+                    change.map_or(current, |change| change.to.is_some()),
+                );
+            }
+            if let Some(had_password) = before
+                && !has_password.values().any(|has| *has || !had_password)
+            {
+                let kind = if had_password { " with a password" } else { "" };
+                errors.push(step.error(&format!(
+                    "it is the last operator{kind}; declare another one"
+                )));
+            }
+        }
+    }
+
+    /// The new users and ACLs are created while the undeclared ones still exist.
+    fn check_counts(&self, errors: &mut Vec<String>) {
+        let mut counts = BTreeMap::<_, usize>::new();
+        for (tenant, item, _) in self.live.items() {
+            *counts.entry((tenant, item.part())).or_default() += 1;
+        }
+        for step in self.steps {
+            let (Object::InTenant(tenant, item), Action::Create) = (step.object, step.action)
+            else {
+                continue;
+            };
+            let (limit, noun) = match item.part() {
+                Part::Users => (USERS_PER_TENANT_MAX, "users"),
+                Part::Acls => (ACLS_PER_TENANT_MAX, "ACLs"),
+                _ => continue,
+            };
+            let count = counts.entry((tenant.as_str(), item.part())).or_default();
+            if *count == limit {
+                errors.push(step.error(&format!(
+                    "the tenant would have more than {limit} {noun}; delete some first"
+                )));
+            }
+            *count += 1;
         }
     }
 

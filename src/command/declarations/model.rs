@@ -134,12 +134,25 @@ pub enum Password {
     Absent,
     Plain {
         secret: Secret,
+        /// The variable or the file that has it.
+        source: String,
         keeps_old: bool,
     },
     Hashes {
         hashes: Vec<Secret>,
         external_login: bool,
     },
+}
+
+impl Password {
+    /// Whether a user of the cluster has one.
+    pub fn exists(&self) -> bool {
+        match self {
+            Self::Absent => false,
+            Self::Hashes { hashes, .. } => !hashes.is_empty(),
+            Self::Unspecified | Self::Plain { .. } => true,
+        }
+    }
 }
 
 /// The state of an object.

@@ -2,11 +2,11 @@
 //!
 //! Invariant: no error quotes a line or a value of a user's login, which may be a secret.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry as Slot;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::{env, fs, io};
+use std::{fs, io};
 
 use corelog_api::acls::{AclOperation, CreateAclsRequest, NewAcl};
 use corelog_api::acls::{PatternType, Permission, ResourceType};
@@ -19,6 +19,7 @@ use toml::de::{DeTable, DeValue};
 use super::model::{
     Declarations, Entry, Handling, Item, Object, Origin, Part, Password, Property, ROLE, convert,
 };
+use super::passwords;
 use crate::failure::Failure;
 use crate::secret::Secret;
 
@@ -27,8 +28,15 @@ const FILE_BYTES_MAX: u64 = 256 << 20;
 /// Ends the search of a directory that contains a link to itself.
 const DIRECTORY_DEPTH_MAX: usize = 16;
 
+/// The choices of the applying user.
+#[derive(Clone, Copy, Default)]
+pub struct Options<'a> {
+    pub skipped: &'a [Part],
+    pub password_directory: Option<&'a Path>,
+}
+
 /// Reads files, directories with their `.toml` files, and `-` for standard input.
-pub fn read_files(paths: &[PathBuf], skipped: &[Part]) -> Result<Declarations, Failure> {
+pub fn read_files(paths: &[PathBuf], options: Options<'_>) -> Result<Declarations, Failure> {
     let mut files = Vec::new();
     for path in paths {
         if !path.is_dir() {
@@ -42,6 +50,8 @@ pub fn read_files(paths: &[PathBuf], skipped: &[Part]) -> Result<Declarations, F
             return Err(Failure::usage(format!("{path} has no .toml files")));
         }
     }
+    let mut seen = BTreeSet::new();
+    files.retain(|path| seen.insert(path.canonicalize().unwrap_or_else(|_| path.clone())));
     let mut declared = Declarations::default();
     for path in files {
         let text = match path.to_str() {
@@ -49,7 +59,7 @@ pub fn read_files(paths: &[PathBuf], skipped: &[Part]) -> Result<Declarations, F
             _ => fs::File::open(&path).and_then(|file| corelog_text::read(file, FILE_BYTES_MAX)),
         };
         let text = text.map_err(|error| unreadable(&path, &error))?;
-        parse(&path, &text, skipped, &mut declared)?;
+        parse(&path, &text, options, &mut declared)?;
     }
     Ok(declared)
 }
@@ -81,7 +91,7 @@ fn find_files(directory: &Path, depth: usize, files: &mut Vec<PathBuf>) -> io::R
 pub fn parse(
     path: &Path,
     text: &str,
-    skipped: &[Part],
+    options: Options<'_>,
     declared: &mut Declarations,
 ) -> Result<(), Failure> {
     let file = File {
@@ -96,10 +106,10 @@ pub fn parse(
         let origin = file.origin(error.span().map_or(0, |span| span.start));
         Failure::usage(format!("{origin}invalid TOML: {}", error.message()))
     })?;
-    let mut parser = Parser { skipped, declared };
+    let mut parser = Parser { options, declared };
     for field in file.fields(root.get_ref()) {
         match field.key {
-            "cluster" if skipped.contains(&Part::Cluster) => {}
+            "cluster" if options.skipped.contains(&Part::Cluster) => {}
             "cluster" => parser.cluster(field)?,
             "tenants" => (field.fields()?.into_iter()).try_for_each(|one| parser.tenant(one))?,
             _ => return Err(field.unknown("cluster or tenants, as in [tenants.default.topics]")),
@@ -254,7 +264,7 @@ impl<'a> Field<'a> {
 }
 
 struct Parser<'a> {
-    skipped: &'a [Part],
+    options: Options<'a>,
     declared: &'a mut Declarations,
 }
 
@@ -331,7 +341,7 @@ impl Parser<'_> {
                 }
             };
             match (part, field.key) {
-                _ if self.skipped.contains(&part) => {}
+                _ if self.options.skipped.contains(&part) => {}
                 (Part::Tenants, "quotas") => self.add_table(Item::Quotas.of(tenant), field)?,
                 (Part::Tenants, key) => field.add_to(&mut entry, key.to_owned())?,
                 _ => self.list(tenant, part, field)?,
@@ -348,7 +358,10 @@ impl Parser<'_> {
         for field in list.fields()? {
             let name = field.key.to_owned();
             match part {
-                Part::Users => self.add(Item::User(name).of(tenant), field, user(field)?)?,
+                Part::Users => {
+                    let entry = user(tenant, field, self.options.password_directory)?;
+                    self.add(Item::User(name).of(tenant), field, entry)?;
+                }
                 Part::Topics => self.add_table(Item::Topic(name).of(tenant), field)?,
                 _ => self.add_table(Item::Group(name).of(tenant), field)?,
             }
@@ -419,7 +432,7 @@ impl Parser<'_> {
     }
 }
 
-fn user(table: Field<'_>) -> Result<Entry, Failure> {
+fn user(tenant: &str, table: Field<'_>, directory: Option<&Path>) -> Result<Entry, Failure> {
     let mut entry = table.new_entry();
     let fields = table.fields()?.into_iter();
     let mut fields = BTreeMap::from_iter(fields.map(|field| (field.key, field)));
@@ -431,13 +444,20 @@ fn user(table: Field<'_>) -> Result<Entry, Failure> {
     let external = fields.remove("external_login");
     let keeps_old = keep.map_or(Ok(false), Field::flag)?;
     for field in fields.into_values() {
-        let plain = |secret| Password::Plain { secret, keeps_old };
+        let plain = |found: Result<passwords::Found, String>| {
+            let (secret, source) = found.map_err(|message| field.error(message))?;
+            Ok::<_, Failure>(Password::Plain {
+                secret,
+                source,
+                keeps_old,
+            })
+        };
         let password = match field.key {
             "password_file" => {
-                let secret = Secret::from_file(&field.file.path.with_file_name(field.text()?));
-                plain(secret.map_err(|failure| field.error(failure.message))?)
+                let (name, declaring) = (field.text()?, field.file.path);
+                plain(passwords::from_file(tenant, name, directory, declaring))?
             }
-            "password_env" => plain(variable(field)?),
+            "password_env" => plain(passwords::from_variable(tenant, field.text()?))?,
             "password_hashes" => {
                 let hashes = field.texts()?.into_iter();
                 Password::Hashes {
@@ -472,17 +492,5 @@ fn user(table: Field<'_>) -> Result<Entry, Failure> {
             Err(field.error("external_login needs password_hashes"))
         }
         _ => Ok(entry),
-    }
-}
-
-/// The password in the variable that `field` names. Like that in a file, it ends before a line break.
-fn variable(field: Field<'_>) -> Result<Secret, Failure> {
-    let name = field.text()?;
-    let value = env::var(name).unwrap_or_default();
-    match value.trim_end_matches(['\r', '\n']) {
-        "" => Err(field.error(format!(
-            "the environment variable {name:.100} has no password; set it, or pass --skip users"
-        ))),
-        password => Ok(Secret(password.to_owned())),
     }
 }

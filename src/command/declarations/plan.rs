@@ -18,7 +18,7 @@ use serde::Serialize;
 use super::format;
 use super::model::{
     Declarations, Entry, Handling, Item, OLD_PASSWORD, Object, PARTITIONS, Password,
-    REPLICATION_FACTOR,
+    REPLICATION_FACTOR, ROLE,
 };
 use crate::command::canary;
 use crate::secret::Secret;
@@ -59,6 +59,7 @@ pub enum Stage {
     Grants,
     RemovedGrants,
     Users,
+    /// An operator loses its role or its password only when its successor exists.
     RemovedUsers,
     RemovedDenials,
     RemovedSettings,
@@ -76,7 +77,7 @@ pub struct Step<'a> {
     /// The declared state, or that of the cluster for a deletion.
     pub entry: &'a Entry,
     pub changes: BTreeMap<String, Change>,
-    /// Which messages the step deletes.
+    /// The messages or the access that would be lost, which needs a confirmation.
     pub loss: Option<String>,
 }
 
@@ -110,6 +111,13 @@ impl Step<'_> {
         !self.changes.is_empty() || (exists_when_empty && self.action != Action::Change)
     }
 
+    /// Whether a user loses its password or the role of an operator.
+    fn weakens_user(&self) -> bool {
+        let (role, password) = (self.changes.get(ROLE), self.changes.get(PASSWORD));
+        role.is_some_and(|role| role.from.as_deref() == Some("operator"))
+            || password.is_some_and(|password| password.to.is_none())
+    }
+
     pub fn stage(&self, caller: &str) -> Stage {
         let is_removed = self.action == Action::Delete;
         let item = match self.object {
@@ -122,8 +130,8 @@ impl Step<'_> {
             (Item::Tenant, true) => Stage::RemovedTenants,
             (Item::Quotas, _) => Stage::Quotas,
             (Item::User(name), _) if name == caller => Stage::Caller,
-            (Item::User(_), false) => Stage::Users,
-            (Item::User(_), true) => Stage::RemovedUsers,
+            (Item::User(_), false) if !self.weakens_user() => Stage::Users,
+            (Item::User(_), _) => Stage::RemovedUsers,
             (Item::Topic(_), false) => Stage::Topics,
             (Item::Topic(_), true) => Stage::RemovedTopics,
             (Item::Group(_), false) => Stage::Groups,
@@ -218,11 +226,7 @@ fn differences(wanted: &Entry, current: Option<&Entry>) -> BTreeMap<String, Chan
     }
 
     let stored = current.map_or(&Password::Absent, |entry| &entry.password);
-    let has_password = match stored {
-        Password::Absent => false,
-        Password::Hashes { hashes, .. } => !hashes.is_empty(),
-        Password::Unspecified | Password::Plain { .. } => true,
-    };
+    let has_password = stored.exists();
     let (differs, is_set) = match (&wanted.password, stored) {
         (Password::Unspecified, _) => (false, false),
         (Password::Absent, _) => (has_password, false),
@@ -235,7 +239,10 @@ fn differences(wanted: &Entry, current: Option<&Entry>) -> BTreeMap<String, Chan
     if differs {
         let change = Change {
             from: has_password.then(|| "current".to_owned()),
-            to: is_set.then(|| "new".to_owned()),
+            to: is_set.then(|| match &wanted.password {
+                Password::Plain { source, .. } => format!("new, from {source}"),
+                _ => "new, from password_hashes".to_owned(),
+            }),
         };
         changes.insert(PASSWORD.to_owned(), change);
     }

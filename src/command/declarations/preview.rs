@@ -1,5 +1,5 @@
 //! Asks the brokers about each step of a plan, without changing anything: whether they would accept it, whether it would
-//! have an effect, and which messages it would delete.
+//! have an effect, and which messages or access would be lost.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,13 @@ use corelog_client::admin::AdminError;
 use corelog_engine::controller::check_segment_settings;
 use corelog_engine::metadata::ClusterSetting;
 use corelog_engine::metadata::settings::TopicSettings;
+use corelog_net::auth::user_name::is_external_subject;
 
-use super::model::{Declarations, Item, Object, Password, REPLICATION_FACTOR, ROLE, reject};
+use super::model::{
+    Declarations, Item, OLD_PASSWORD, Object, Password, REPLICATION_FACTOR, ROLE, reject,
+};
 use super::parallel::try_map;
-use super::plan::{Action, PASSWORD, Step};
+use super::plan::{Action, Change, PASSWORD, Step};
 use super::requests::{Session, alteration, config_request, creation};
 use crate::failure::Failure;
 
@@ -101,6 +104,26 @@ fn is_for_operators(object: &Object) -> bool {
     }
 }
 
+/// Describes the access that the caller may lose by a change to itself. It knows a plain password, having supplied it.
+fn lockout(step: &Step<'_>) -> Option<String> {
+    let mut effects = Vec::new();
+    if let Some(Change {
+        from: Some(from),
+        to: Some(to),
+    }) = step.changes.get(ROLE)
+    {
+        effects.push(format!("changes your own role from {from} to {to}"));
+    }
+    match (step.changes.get(PASSWORD), &step.entry.password) {
+        (Some(Change { to: None, .. }), _) => effects.push("removes your own password".to_owned()),
+        (Some(Change { from: Some(_), .. }), Password::Hashes { .. }) => {
+            effects.push("replaces your own password with that of the backup".to_owned());
+        }
+        _ => {}
+    }
+    (!effects.is_empty()).then(|| format!("the plan {}", effects.join(" and ")))
+}
+
 impl Preview<'_> {
     fn examine(&self, step: &mut Step<'_>) -> Result<(), Objection> {
         if is_for_operators(step.object) {
@@ -165,19 +188,39 @@ impl Preview<'_> {
             self.require_operator("change an operator or a monitor")?;
         }
         self.require(None, "alter_users")?;
+        match step.action {
+            Action::Create if is_external_subject(name) => self.require_operator(
+                "create a user whose name has the form of the subject of a token or a certificate",
+            )?,
+            Action::Change if name == self.session.caller.user => step.loss = lockout(step),
+            Action::Delete
+                if !self.session.is_operator()
+                    && (is_external_subject(name) || !step.entry.password.exists()) =>
+            {
+                step.loss = Some(format!("only an operator can create user {name} again"));
+            }
+            _ => {}
+        }
         match (&step.entry.password, step.changes.get(PASSWORD)) {
-            (Password::Plain { secret, .. }, Some(change)) if change.from.is_some() => {
+            (Password::Plain { secret, keeps_old, .. }, Some(change)) if change.from.is_some() => {
                 let password = secret.0.clone();
                 let request = ComparePasswordRequest { password };
                 let operation = operations::compare_password(name, &request);
                 if self.session.brokers.call(&operation)?.is_current {
                     step.changes.remove(PASSWORD);
+                } else if *keeps_old {
+                    let kept = current.and_then(|entry| entry.value(OLD_PASSWORD));
+                    let change = Change {
+                        from: kept.map(str::to_owned),
+                        to: Some("the current one, valid until keep_old_password is removed".to_owned()),
+                    };
+                    step.changes.insert(OLD_PASSWORD.to_owned(), change);
                 }
                 Ok(())
             }
             (Password::Unspecified | Password::Absent, _) if step.action == Action::Create => self
                 .require_operator(
-                    "create a user without a password; add password_file or password_env",
+                    "create a user without a password; add password_file or password_env, or ask an operator",
                 ),
             _ => Ok(()),
         }

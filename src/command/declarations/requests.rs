@@ -13,7 +13,7 @@ use corelog_api::tenants::{
 use corelog_api::topics::{ChangeTopicRequest, CreateTopicRequest};
 use corelog_api::users::{ChangeUserRequest, CreateUserRequest, Identity, OldPassword, Role};
 use corelog_api::{Field, Operation, operations};
-use corelog_client::admin::AdminClient;
+use corelog_client::admin::{AdminClient, AdminError};
 use corelog_engine::tenant::QuotaScope;
 use corelog_net::http::acls::acl_view;
 
@@ -50,7 +50,14 @@ impl Session {
     }
 
     fn send<T>(&self, operation: &Operation<T>) -> Result<(), Failure> {
-        Ok(self.brokers.call(operation).map(drop)?)
+        self.brokers.call(operation).map(drop).map_err(|error| {
+            let is_transient = is_transient(&error);
+            let mut failure = Failure::from(error);
+            if is_transient {
+                failure.message += "\nthe same command applies the rest";
+            }
+            failure
+        })
     }
 
     /// Performs one step, or several that have the same action on ACLs of one tenant.
@@ -122,7 +129,12 @@ impl Session {
         let password = match (&step.entry.password, step.changes.get(PASSWORD)) {
             (Password::Unspecified, _) | (_, None) => Field::Absent,
             (Password::Absent, _) => Field::Null,
-            (Password::Plain { secret, keeps_old }, Some(change)) => {
+            (
+                Password::Plain {
+                    secret, keeps_old, ..
+                },
+                Some(change),
+            ) => {
                 old_password = (*keeps_old && change.from.is_some()).then_some(OldPassword::Keep);
                 secret.0.as_str().into()
             }
@@ -198,6 +210,20 @@ impl Session {
             tenant,
             &CreateAclsRequest { acls },
         ))
+    }
+}
+
+/// Whether the same request may succeed later.
+fn is_transient(error: &AdminError) -> bool {
+    match error {
+        // 507 reports a limit of the metadata.
+        AdminError::Rejected(problem) => problem.status >= 500 && problem.status != 507,
+        AdminError::Throttled { .. }
+        | AdminError::Unavailable { .. }
+        | AdminError::Connection { .. }
+        | AdminError::InvalidResponse(_) => true,
+        AdminError::UnexpectedResponse { status, .. } => status.is_server_error(),
+        _ => false,
     }
 }
 

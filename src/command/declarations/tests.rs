@@ -8,14 +8,15 @@ use corelog_engine::metadata::{ClusterSetting, GroupSetting, Setting};
 use super::conflicts::Comparison;
 use super::format::format;
 use super::model::{Declarations, Entry, Handling, Item, Object};
-use super::parse::parse;
+use super::parse::{Options, parse};
 use super::plan::{Step, changes, deletions};
 use super::validate::validate;
 
 fn read(files: &[&str]) -> Result<Declarations, String> {
     let mut declared = Declarations::default();
     for (text, name) in files.iter().zip(["a.toml", "b.toml"]) {
-        parse(Path::new(name), text, &[], &mut declared).map_err(|failure| failure.message)?;
+        parse(Path::new(name), text, Options::default(), &mut declared)
+            .map_err(|failure| failure.message)?;
     }
     validate(&mut declared).map_err(|failure| failure.message)?;
     Ok(declared)
@@ -82,8 +83,20 @@ fn error_has_the_line_of_its_cause() {
             "must have the form",
         ),
         (
-            "[tenants.a.users.u]\npassword_env = 'CORELOG_UNSET'",
-            "line 2: the environment",
+            "[tenants.a.users.u]\npassword_env = 'APPLY_PASSWORD_A__UNSET'",
+            "line 2: variable APPLY_PASSWORD_A__UNSET is not set",
+        ),
+        (
+            "[tenants.a.users.u]\npassword_env = 'PATH'",
+            "cannot read the variable PATH",
+        ),
+        (
+            "[tenants.a.users.u]\npassword_env = 'APPLY_PASSWORD_A__B__U'",
+            "cannot read the variable",
+        ),
+        (
+            "[tenants.a.users.u]\npassword_env = 'APPLY_PASSWORD_A___U'",
+            "cannot read the variable",
         ),
         (
             "[tenants.a.users.u]\n[tenants.b.users.u]",
@@ -166,7 +179,13 @@ fn all_settings_fit_in_one_table() {
             .for_each(|name| entry.set(name, 1, Handling::Managed));
         let [mut written, mut parsed] = [(); 2].map(|()| Declarations::default());
         written.entries.insert(Object::Settings, entry);
-        parse(Path::new("a"), &format(&written), &[], &mut parsed).unwrap();
+        parse(
+            Path::new("a"),
+            &format(&written),
+            Options::default(),
+            &mut parsed,
+        )
+        .unwrap();
         assert_eq!(
             parsed.entries[&Object::Settings].properties.len(),
             names.len()
@@ -233,6 +252,8 @@ fn denials_precede_grants_and_the_caller_comes_last() {
 #[test]
 fn conflicts_with_the_cluster_are_found_before_any_change() {
     let mut live = read(&["
+        [tenants.default.users.root]
+        role = 'operator'
         [tenants.b.users.taken]
         [tenants.b.topics.t]
         [tenants.a.users.u]
@@ -247,6 +268,19 @@ fn conflicts_with_the_cluster_are_found_before_any_change() {
         ),
         ("[tenants.a.topics.'a.b']", "collides with a_b"),
         ("[tenants.a.users.taken]", "tenant b has a user"),
+        ("[tenants.default.users]", "last operator"),
+        ("[tenants.default.users.root]", "last operator"),
+        (
+            "[tenants.default.users]\nroot = {}\nnew = { role = 'operator' }",
+            "last operator with a password",
+        ),
+        (
+            &format!(
+                "[tenants.a.users]\n{}",
+                Vec::from_iter((0..1_000).map(|n| format!("u{n} = {{}}"))).join("\n")
+            ),
+            "more than 1000 users",
+        ),
         (
             "[tenants.a.groups.g]\ncorelog.dead_letter.topic = 'x'",
             "x does not exist",
@@ -267,6 +301,7 @@ fn conflicts_with_the_cluster_are_found_before_any_change() {
         let declared = read(&[text]).unwrap();
         let mut steps = changes(&declared, &live);
         steps.extend(deletions(&declared, &live, "me"));
+        steps.sort_by_key(|step| step.stage("me"));
         let (declared, live, steps) = (&declared, &live, &steps[..]);
         let errors = Comparison {
             declared,

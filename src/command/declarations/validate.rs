@@ -210,6 +210,9 @@ impl Model {
                 let patch = quota_patch(entry)?;
                 self.change_registry(RegistryChange::AlterTenant { tenant, patch })
             }
+            Item::User(name) if name.contains(':') && matches!(entry.password, Password::Plain { .. }) => Err(
+                "a name with a colon cannot have a password; an operator must create this user, with no_password = true".to_owned(),
+            ),
             Item::User(name) => self.change_registry(RegistryChange::CreateUser {
                 name: name.clone(),
                 tenant,

@@ -61,7 +61,7 @@ fn export_reproduces_a_cluster_and_a_second_apply_changes_nothing() {
 
     let there = profile_flag(&target);
     shell.run(&format!(
-        "corelog apply backup.toml --skip topics,groups {there}"
+        "corelog apply backup.toml --skip topics,groups --yes {there}"
     ));
     assert_eq!(
         shell.run(&format!("corelog topic list --tenant shop --json {there}")),
@@ -83,7 +83,7 @@ const TEAM_FILE: &str = r#"cat > shop.toml <<'END'
 [tenants.shop]
 acls = [{ user = "api", operation = ["read", "write"], topic = "orders" }]
 [tenants.shop.users.api]
-password_env = "API_PASSWORD"
+password_env = "APPLY_PASSWORD_SHOP__API"
 [tenants.shop.users.worker]
 password_file = "worker.password"
 [tenants.shop.topics.orders]
@@ -94,7 +94,7 @@ corelog.inline.max.bytes = -1
 [tenants.shop.groups.billing]
 corelog.retry.max.attempts = 5
 END
-echo w1 > worker.password"#;
+mkdir -p passwords/shop; echo w1 > passwords/shop/worker.password"#;
 
 #[test]
 fn team_applies_its_own_file_and_prunes_only_on_request() {
@@ -115,8 +115,9 @@ fn team_applies_its_own_file_and_prunes_only_on_request() {
         "corelog user create alice --no-password --if-not-exists",
         "is taken",
     );
-    let team =
-        |script: &str| format!("export CORELOG_PROFILE=alice.toml API_PASSWORD=a1\n{script}");
+    let team = |script: &str| {
+        format!("export CORELOG_PROFILE=alice.toml APPLY_PASSWORD_SHOP__API=a1\n{script}")
+    };
     let check = team("corelog apply shop.toml --check --prune");
     assert_eq!(shell.output(&check).status.code(), Some(3));
 
@@ -138,7 +139,7 @@ fn team_applies_its_own_file_and_prunes_only_on_request() {
         shell.fails(&team(&script), error);
     }
     shell.fails(
-        "API_PASSWORD=a1 corelog apply bad.toml --tenant shop",
+        "APPLY_PASSWORD_SHOP__API=a1 corelog apply bad.toml --tenant shop",
         "--tenant allows only",
     );
     let small = "printf '[tenants.bank.topics.t]\nsegment.bytes = 70000' | corelog apply -";
@@ -151,11 +152,15 @@ fn team_applies_its_own_file_and_prunes_only_on_request() {
     ));
     shell.run(&check);
     // The operator's view of the same file, as Windows saves it.
-    shell.run("sed 's/$/\\r/' shop.toml | iconv -t UTF-16 > windows.toml; API_PASSWORD=a1 corelog apply windows.toml --check");
+    shell.run("(cat shop.toml; echo '[tenants.shop.users.alice]'; echo 'role = \"admin\"') | sed 's/$/\\r/' | iconv -t UTF-16 > windows.toml; APPLY_PASSWORD_SHOP__API=a1 corelog apply windows.toml --check");
 
     let login =
         |password| format!("CORELOG_USER=worker CORELOG_PASSWORD={password} corelog whoami");
-    shell.run(&team("echo w2 > worker.password; sed '/^password_file/a keep_old_password = true' shop.toml > both.toml; corelog apply both.toml"));
+    let plan = shell.run(&team("echo w2 > passwords/shop/worker.password; sed '/^password_file/a keep_old_password = true' shop.toml > both.toml; corelog apply both.toml"));
+    assert!(
+        plan.contains("valid until keep_old_password is removed"),
+        "{plan}"
+    );
     shell.run(&format!("{}; {}", login("w1"), login("w2")));
     shell.run(&team(
         "corelog apply both.toml --check; corelog apply shop.toml",
@@ -165,6 +170,10 @@ fn team_applies_its_own_file_and_prunes_only_on_request() {
     shell.run("sed -i '/topics.old/d; s/, \"write\"//; /max.attempts/d' shop.toml");
     shell.run(&team("corelog apply shop.toml; corelog topic describe old"));
     assert_eq!(shell.output(&check).status.code(), Some(3));
+    shell.fails(
+        &team("corelog apply shop.toml --check"),
+        "differ from the cluster in 2 objects",
+    );
     let error = shell.fails(&team("corelog apply shop.toml --prune"), "--yes");
     assert!(
         error.contains("2 objects") && error.contains("1 message"),
@@ -177,6 +186,99 @@ fn team_applies_its_own_file_and_prunes_only_on_request() {
         &team("sed -i 's/^retention.ms.*/retention.bytes = 1/' shop.toml; corelog apply shop.toml"),
         "--yes",
     );
+}
+
+/// A script that declares these users of the tenant `shop`, and applies them.
+fn apply_users(users: &str, flags: &str) -> String {
+    format!("printf '[tenants.shop.users]\\n%s' '{users}' > u.toml; corelog apply u.toml {flags}")
+}
+
+#[test]
+fn file_reaches_only_the_passwords_of_its_tenant() {
+    let secured = Setup::standalone().cores(1).start();
+    let shell = operator_of(&secured);
+    shell.run(
+        r"mkdir -p passwords/shop passwords/bank linked; echo secret | tee own passwords/bank/b
+          ln -s ../passwords/bank linked/shop
+          cd passwords/shop; ln -s ../../own link
+          printf 'pw\r\n  \n' > good; echo 'pw ' > spaces; printf 'pw\nmore' > lines",
+    );
+    let file = |name: &str, flags| apply_users(&format!(r#"u.password_file = "{name}""#), flags);
+    for name in ["../../own", "../bank/b", "link", r#"'"$PWD"'/own"#] {
+        shell.fails(&file(name, ""), "leads out of");
+    }
+    shell.fails(&file("b", "--password-dir linked"), "leads out of");
+    shell.fails(&file("spaces", ""), "white space");
+    shell.fails(&file("lines", ""), "more than one line");
+    let colon = apply_users(r#""a:b".password_file = "good""#, "--dry-run");
+    shell.fails(&colon, "an operator must create");
+
+    let plan = shell.run(&file("good", "./u.toml"));
+    assert!(plan.contains("passwords/shop/good)"), "{plan}");
+    shell.run(
+        "CORELOG_USER=u CORELOG_PASSWORD=pw corelog whoami
+         mv passwords elsewhere; corelog apply u.toml --check --password-dir elsewhere",
+    );
+}
+
+#[test]
+fn admin_is_told_what_it_cannot_do_or_undo() {
+    let secured = Setup::standalone().cores(1).start();
+    let shell = operator_of(&secured);
+    shell.run(
+        "corelog tenant create shop
+         corelog user create alice --tenant shop --admin --write-profile alice.toml
+         corelog user create spiffe://shop/api --tenant shop --no-password
+         corelog user create other --no-password
+         mkdir -p passwords/shop; echo pw > passwords/shop/p",
+    );
+    for (users, expected) in [
+        ("alice = {}", "your own role from admin to user; pass --yes"),
+        (
+            r#"alice = { role = "admin", no_password = true }"#,
+            "removes your own password; pass --yes",
+        ),
+        (
+            "",
+            "only an operator can create user spiffe://shop/api again",
+        ),
+        (
+            r#""a:b".no_password = true"#,
+            "only an operator can create a user whose name",
+        ),
+        (
+            r#""CN=a,O=b".password_file = "p""#,
+            "only an operator can create a user whose name",
+        ),
+    ] {
+        let prune = if users.is_empty() { "--prune" } else { "" };
+        shell.fails(
+            &apply_users(users, &format!("--profile alice.toml {prune}")),
+            expected,
+        );
+    }
+    let taken = apply_users(r#"other.password_file = "p""#, "--profile alice.toml");
+    let error = shell.fails(&taken, "is taken");
+    assert!(!error.contains("same command"), "{error}");
+
+    let create =
+        |arguments| format!("echo pw | corelog user create {arguments} --profile alice.toml");
+    for arguments in [
+        "a:b --no-password",
+        "a:b --password-stdin",
+        "CN=a,O=b --password-stdin",
+    ] {
+        shell.fails(&create(arguments), "an operator must create");
+    }
+    shell.run(&create("CN=a --password-stdin"));
+    shell.fails(
+        &create("CN=a --if-not-exists --write-profile new.toml"),
+        "failed to write new.toml",
+    );
+    for status in ["altered", "unchanged"] {
+        let result = shell.json("corelog user alter CN=a --admin --drop-old-password");
+        assert_eq!(result[0]["status"], status);
+    }
 }
 
 #[test]
