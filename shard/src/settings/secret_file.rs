@@ -28,6 +28,22 @@ impl SecretFile {
         }
     }
 
+    /// The secrets with which a running broker replaces `in_use`, which the other brokers may still have.
+    ///
+    /// Almost any text is a valid secret, so only this comparison reveals a truncated file or a missing separator.
+    pub fn successor_of(&self, in_use: &Secrets) -> Result<Secrets, String> {
+        let secrets = self.secrets()?;
+        if !secrets.work_with(in_use) {
+            return Err(format!(
+                "cluster_secret_file = {} is not the next step of a rotation: it must keep the first secret in use, \
+                 and begin with one that the broker already accepts; check that the secrets are complete, with a \
+                 line {SEPARATOR} between them, or restart all brokers to replace the secret outright",
+                self.path.display()
+            ));
+        }
+        Ok(secrets)
+    }
+
     /// The error never quotes the file.
     pub fn secrets(&self) -> Result<Secrets, String> {
         let path = self.path.display();
@@ -93,6 +109,35 @@ mod tests {
             parse(&[windows.as_bytes()]),
             parse(&[LINES, b"\n---\nthe second of two secrets"])
         );
+    }
+
+    #[test]
+    fn reload_takes_one_step_of_a_rotation_at_most() {
+        let file = |text: &str| SecretFile {
+            path: PathBuf::from("secret"),
+            contents: Ok(text
+                .replace("OLD", "the old secret of the cluster")
+                .replace("NEW", "the new secret of the cluster")
+                .into()),
+        };
+        let reload = |from, to| file(to).successor_of(&file(from).secrets().unwrap());
+        let steps = ["OLD", "OLD\n---\nNEW", "NEW\n---\nOLD", "NEW"];
+        for (from_index, from) in steps.into_iter().enumerate() {
+            for (to_index, to) in steps.into_iter().enumerate() {
+                let is_adjacent = from_index.abs_diff(to_index) <= 1;
+                assert_eq!(reload(from, to).is_ok(), is_adjacent, "{from:?} {to:?}");
+            }
+            for malformed in [
+                "OLD\nNEW\n",
+                "OLD\n--",
+                "OLD\r---\rNEW\r",
+                "the old secret of the",
+                "the new secret of the\n---\nOLD",
+            ] {
+                let error = reload(from, malformed).unwrap_err();
+                assert!(error.contains("restart all brokers"), "{error}");
+            }
+        }
     }
 
     #[test]

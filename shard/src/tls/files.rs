@@ -89,7 +89,11 @@ impl SecretSource {
     fn load(path: &Path, cluster: Option<&ClusterOptions>) -> Result<Self, String> {
         Ok(match cluster {
             Some(_) if path.is_file() => {
-                Self::File(Watched::load(SecretFile::read(path), SecretFile::secrets)?)
+                let build = |file: &SecretFile, in_use: Option<&Secrets>| match in_use {
+                    Some(in_use) => file.successor_of(in_use),
+                    None => file.secrets(),
+                };
+                Self::File(Watched::load(SecretFile::read(path), build)?)
             }
             Some(cluster) => Self::Fixed(cluster.secrets.clone()),
             None => Self::Fixed(Secret::new(&[random_id(), random_id()].concat()).into()),
@@ -145,7 +149,9 @@ impl TlsFiles {
         let client_pair = if mode == TlsMode::Off { None } else { pair };
         let client = client_pair.map(|(certificate, key)| {
             let ca = file("tls_client_ca_file", &settings.tls_client_ca_file);
-            let build = move |files: &FileSet| files.listener_config(mode, client_auth);
+            let build = move |files: &FileSet, _: Option<&ListenerTls>| {
+                files.listener_config(mode, client_auth)
+            };
             Watched::load(
                 FileSet {
                     certificate,
@@ -162,7 +168,8 @@ impl TlsFiles {
         };
         let peer = peer_pair.zip(peer_host).map(|((certificate, key), host)| {
             let ca = file("peer_tls_ca_file", &settings.peer_tls_ca_file);
-            let build = move |files: &FileSet| files.peer_config(peer_mode, &host);
+            let build =
+                move |files: &FileSet, _: Option<&PeerTls>| files.peer_config(peer_mode, &host);
             Watched::load(
                 FileSet {
                     certificate,

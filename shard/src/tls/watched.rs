@@ -30,7 +30,8 @@ pub(super) trait Files: PartialEq {
     }
 }
 
-type Build<F, T> = Box<dyn Fn(&F) -> Result<T, String> + Send>;
+/// Builds a configuration from its files and, at a reload, from the one in use.
+type Build<F, T> = Box<dyn Fn(&F, Option<&T>) -> Result<T, String> + Send>;
 
 /// The configuration `T` from the last valid contents of `F`.
 pub(super) struct Watched<F, T> {
@@ -45,10 +46,10 @@ pub(super) struct Watched<F, T> {
 impl<F: Files, T> Watched<F, T> {
     pub fn load(
         files: F,
-        build: impl Fn(&F) -> Result<T, String> + Send + 'static,
+        build: impl Fn(&F, Option<&T>) -> Result<T, String> + Send + 'static,
     ) -> Result<Self, String> {
         Ok(Self {
-            config: build(&files)?,
+            config: build(&files, None)?,
             status: FileStatus {
                 expiries: files.expiries(),
                 ..FileStatus::default()
@@ -72,7 +73,7 @@ impl<F: Files, T> Watched<F, T> {
         if !is_new && !self.status.is_stale {
             return false;
         }
-        match (self.build)(&files) {
+        match (self.build)(&files, Some(&self.config)) {
             Ok(config) => {
                 tracing::info!(listener, "reloaded the {}", F::NAME);
                 self.config = config;

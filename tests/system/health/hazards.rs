@@ -94,6 +94,8 @@ fn unusable_files_and_rejected_certificates_degrade_a_working_cluster() {
     let secret = fs::read(zones.secret_file().unwrap()).unwrap();
     fs::write(zones.secret_file().unwrap(), "short").unwrap();
     wait_for_health(observer, 3, "is too short");
+    fs::write(zones.secret_file().unwrap(), "the secret of no broker").unwrap();
+    wait_for_health(observer, 3, "no longer has the secret");
     fs::write(zones.secret_file().unwrap(), secret).unwrap();
     wait_for_health(observer, 0, "healthy");
 }

@@ -105,6 +105,8 @@ fn secret_rotates_under_writes_one_broker_at_a_time() {
     let [early, late] = [(); 2].map(|()| rotation.open_upload(&body));
 
     rotation.write(1, &[OLD, "short"], "corelog_tls_reload_failures_total");
+    let unseparated = format!("{OLD}\n{NEW}\n");
+    rotation.write(1, &[&unseparated], "corelog_tls_reload_failures_total");
     let steps: [&[&str]; 3] = [&[OLD, NEW], &[NEW, OLD], &[NEW]];
     for (step, secrets) in steps.into_iter().enumerate() {
         // The brokers reconnect while the first one is a step ahead of the others.

@@ -151,12 +151,9 @@ impl Preflight {
                 settings.broker_id, running.settings.broker_id
             ));
         }
-        // The running broker reloads its own file, so that one agrees with the secrets in use a moment later.
         let has_secrets = |secrets: &Secrets| {
-            next.cluster.as_ref().is_some_and(|cluster| {
-                settings.cluster_secret_file == running.settings.cluster_secret_file
-                    || cluster.secrets.work_with(secrets)
-            })
+            let cluster = next.cluster.as_ref();
+            cluster.is_some_and(|cluster| cluster.secrets.work_with(secrets))
         };
         if !secrets.is_none_or(has_secrets) {
             return Err(String::from(
