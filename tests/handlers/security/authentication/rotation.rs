@@ -25,6 +25,16 @@ fn change_alice(secured: &Secured, change: Value) {
     secured.change("PATCH", "/v1/users/alice", &change);
 }
 
+fn upsertion(name: &str) -> ScramCredentialUpsertion {
+    ScramCredentialUpsertion {
+        name: name.into(),
+        mechanism: 1,
+        iterations: 4_096,
+        salt: vec![1; 16].into(),
+        salted_password: vec![2; 32].into(),
+    }
+}
+
 #[test]
 fn same_password_changes_nothing_and_a_new_one_closes_the_session_without_an_error() {
     let (secured, alice) = start();
@@ -123,6 +133,42 @@ fn kept_password_works_until_it_is_dropped() {
 }
 
 #[test]
+fn kept_password_cannot_change_the_credentials_of_its_user() {
+    let (secured, _) = start();
+    let old = secured.create_user("default", "bob", "user");
+    let new = secured.anonymous().with_password("bob", "new");
+    let patch = |access, change: &Value| {
+        secured
+            .request(0, access, "PATCH", "/v1/users/bob", change)
+            .status
+    };
+    let rotate = json!({ "password": "new", "old_password": "keep" });
+    assert_eq!(patch(&old, &rotate), 204);
+
+    let drop_old = json!({ "old_password": "drop" });
+    for change in [
+        &json!({ "password": "other" }),
+        &json!({ "password": "other", "old_password": "keep" }),
+        &json!({ "password": null }),
+        &drop_old,
+    ] {
+        assert_eq!(patch(&old, change), 403, "{change}");
+    }
+    let request = AlterUserScramCredentialsRequest {
+        upsertions: vec![upsertion("bob")],
+        ..AlterUserScramCredentialsRequest::default()
+    };
+    let response = secured.kafka(0, &old).request(&request, 0).unwrap();
+    assert_eq!(
+        response.results[0].error_code,
+        ErrorCode::CLUSTER_AUTHORIZATION_FAILED
+    );
+
+    assert_eq!(patch(&new, &drop_old), 204);
+    assert_eq!(whoami(&secured, &old), Err(401));
+}
+
+#[test]
 fn kafka_request_replaces_a_kept_password_and_changes_its_sender_last() {
     let (secured, old) = start();
     let bob = secured.create_user("default", "bob", "user");
@@ -131,13 +177,6 @@ fn kafka_request_replaces_a_kept_password_and_changes_its_sender_last() {
         &secured,
         json!({ "password": "new", "old_password": "keep" }),
     );
-    let upsertion = |name: &str| ScramCredentialUpsertion {
-        name: name.into(),
-        mechanism: 1,
-        iterations: 4_096,
-        salt: vec![1; 16].into(),
-        salted_password: vec![2; 32].into(),
-    };
     let mut of_bob = secured.kafka(0, &bob);
     let request = AlterUserScramCredentialsRequest {
         upsertions: vec![upsertion("alice"), upsertion("bob")],

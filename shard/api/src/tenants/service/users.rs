@@ -239,17 +239,29 @@ impl Users<'_> {
     }
 
     /// Like [`Self::authorize_user_change`], but a user who has a password may change it.
-    fn authorize_patch(self, name: &str, role: Option<Role>) -> Result<(), Rejection> {
-        let has_password = |user: &User| !user.credentials.is_empty();
-        if name == self.service.principal().name
-            && role.is_none()
-            && self
-                .service
-                .with_registry(|registry| registry.user(name).is_some_and(has_password))
-        {
-            return self.service.authorize(Action::DescribeBrokers);
+    fn authorize_patch(self, name: &str, role: Option<Role>) -> Result<(), DetailedRejection> {
+        let principal = self.service.principal();
+        let password_version = self.service.with_registry(|registry| {
+            let user = registry.user(name)?;
+            (!user.credentials.is_empty()).then_some(user.version)
+        });
+        if name != principal.name || role.is_some() || password_version.is_none() {
+            return Ok(self.authorize_user_change(name, role)?);
         }
-        self.authorize_user_change(name, role)
+        if principal.version == password_version {
+            return Ok(self.service.authorize(Action::DescribeBrokers)?);
+        }
+        // Whoever has only the kept password could otherwise revoke the one that replaces it.
+        self.authorize_user_change(name, role).map_err(|rejection| {
+            if !matches!(rejection, Rejection::ClusterAuthorizationFailed(_)) {
+                return rejection.into();
+            }
+            let detail = format!(
+                "a session of an old password cannot change the credentials of user {name}; log in with the \
+                 current password"
+            );
+            DetailedRejection::new(rejection, detail)
+        })
     }
 
     /// Only an operator may change a user who is or becomes an operator or a monitor.
