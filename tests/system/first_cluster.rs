@@ -183,6 +183,45 @@ fn later_runs_add_brokers_and_never_replace_a_secret() {
 }
 
 #[test]
+fn copies_and_installed_secrets_follow_a_rotation() {
+    let directory = Scratch::new("first-cluster").unwrap();
+    let output = run_in(
+        &directory,
+        r#"init() {
+            corelog cluster init --owner $(id -u) --config-dir $PWD/etc --data-dirs $PWD/data --no-object-store "$@" >&2
+        }
+        offer() {
+            printf "$1" >cluster/secret
+            init a b
+            cluster/brokers/a/install >&2
+        }
+        init a b c
+        cluster/brokers/a/install >&2
+        old=$(cat cluster/secret) new=the-next-secret-of-the-cluster
+        for wrong in "$new" "$new\n---\n$old" "$old\n$new"; do
+            if offer "$wrong" 2>errors; then exit 1; fi
+            grep -q 'next step of its rotation' errors
+        done
+        for step in "$old\r\n---\r\n$new\r\n" "$new\n---\n$old\n" "$new\n"; do
+            offer "$step"
+        done
+        if cluster/brokers/c/install 2>errors; then exit 1; fi
+        grep -q 'has rotated its secret' errors
+        init a b d
+        find cluster -type f -perm /077
+        grep -l $new etc/secret cluster/brokers/*/secret"#,
+    );
+    // The removed broker c does not get the new secret.
+    let expected = [
+        "etc/secret",
+        "cluster/brokers/a/secret",
+        "cluster/brokers/b/secret",
+        "cluster/brokers/d/secret",
+    ];
+    assert_eq!(Vec::from_iter(output.lines()), expected);
+}
+
+#[test]
 fn hosts_keep_their_ids_when_brokers_are_replaced() {
     // Version 0.1.0 wrote no `ids`.
     for downgrade in ["true", "rm -r cluster/ids"] {

@@ -131,9 +131,17 @@ pub fn run(arguments: &InitArguments, output: &Output) -> Result<(), Failure> {
         "profile": directory.join("admin.toml").to_string_lossy(),
         "new_cluster": created.is_new_cluster,
         "new_hosts": created.hosts,
+        "updated_hosts": created.updated_hosts,
         "removed_hosts": created.removed_hosts,
     });
     output.result(&summary, |_| instructions(&plan, &created, directory))?;
+    if !created.updated_hosts.is_empty() {
+        output.note(&format!(
+            "copied the changed {} to the directories of {}",
+            directory.join("secret").display(),
+            created.updated_hosts.join(", ")
+        ));
+    }
     for host in &created.removed_hosts {
         output.note(&format!(
             "{host} is not listed, so new configurations and the profile leave it out; no other host gets its id"

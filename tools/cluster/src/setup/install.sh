@@ -10,14 +10,34 @@ fail() {
     exit 1
 }
 
+# Prints the secrets of a file with a space between them, without line ends or a byte order mark.
+secrets() {
+    LC_ALL=C tr -cd '!-~\n' <"$1" | sed 's/^---$/ /' | tr -d '\n'
+}
+
+# Whether a broker with the secrets $1 accepts one with the secrets $2, which connects with its first.
+accepts() {
+    case " $1 " in
+        *" ${2%% *} "*) ;;
+        *) return 1 ;;
+    esac
+}
+
 cd "$(dirname "$0")"
 case "$*" in
     '') ;;
     --create-cluster) [ -f admin.password ] || fail "only the first broker can create the cluster" ;;
     *) fail "expected no argument, or --create-cluster" ;;
 esac
-if [ -e "$config_dir/secret" ] && ! cmp -s secret "$config_dir/secret"; then
-    fail "$config_dir/secret belongs to another cluster; remove it if that cluster is no longer in use"
+if [ -e "$config_dir/secret" ]; then
+    installed=$(secrets "$config_dir/secret") new=$(secrets secret)
+    if ! accepts "$installed" "$new" || ! accepts "$new" "$installed"; then
+        fail "$PWD/secret is neither $config_dir/secret nor the next step of its rotation.
+If the cluster has rotated its secret, write the current one to the file secret in the directory of
+corelog cluster init, repeat that command, and copy this directory again.
+If this host has missed a rotation, overwrite $config_dir/secret with the current secret.
+If $config_dir/secret belongs to another cluster that is no longer in use, remove it."
+    fi
 fi
 
 if [ "$(id -u)" = 0 ]; then

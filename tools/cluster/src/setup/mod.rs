@@ -1,9 +1,10 @@
 //! Writes the files of a secured cluster, for `corelog cluster init` (`docs/first-cluster.md`).
 //!
 //! Invariants:
-//! 1. No secret or configuration is overwritten. A later run adds brokers, and takes removed ones out of the profile.
+//! 1. No key, password or configuration is overwritten. A later run adds brokers, and takes removed ones out of the profile.
 //! 2. The output directory, and that of each broker, appears atomically and is private to its owner.
 //! 3. No broker receives the key of the CA, and no configuration file creates a cluster by itself.
+//! 4. The file `secret` is the source of the cluster secret. A run never changes it, and gives every listed broker a copy.
 
 mod ids;
 mod plan;
@@ -38,6 +39,8 @@ pub struct Created {
     pub is_new_cluster: bool,
     /// The hosts whose directories are new.
     pub hosts: Vec<String>,
+    /// The hosts whose directories had an outdated copy of the secret.
+    pub updated_hosts: Vec<String>,
     /// The hosts of earlier runs that the plan leaves out.
     pub removed_hosts: Vec<String>,
 }
@@ -80,18 +83,25 @@ pub fn write_files(plan: &ClusterPlan, directory: &Path) -> Result<Created, Erro
     let removed_hosts = ids.unlisted(&plan.brokers);
     ids.record(&plan.brokers, directory)?;
     update_profile(plan, &removed_hosts, &directory.join("admin.toml"))?;
+    let secret = read(&directory.join("secret"))?;
     let mut hosts = Vec::new();
+    let mut updated_hosts = Vec::new();
     for broker in &plan.brokers {
+        let copy = brokers.join(&broker.host).join("secret");
         if !existing.contains(&broker.host) {
             create_atomically(&brokers.join(&broker.host), |staging| {
                 write_broker(plan, broker, directory, staging)
             })?;
             hosts.push(broker.host.clone());
+        } else if !read(&copy).is_ok_and(|text| text == secret) {
+            replace(&copy, &secret)?;
+            updated_hosts.push(broker.host.clone());
         }
     }
     Ok(Created {
         is_new_cluster,
         hosts,
+        updated_hosts,
         removed_hosts,
     })
 }
@@ -111,8 +121,13 @@ fn update_profile(plan: &ClusterPlan, removed_hosts: &[String], path: &Path) -> 
         return Ok(());
     };
     let updated = profile.replacen(line, plan.bootstrap_setting().trim_end(), 1);
+    replace(path, &updated)
+}
+
+/// Replaces a private file atomically.
+fn replace(path: &Path, text: &str) -> Result<(), Error> {
     let staging = staging_path(path)?;
-    write_private(&staging, &updated)?;
+    write_private(&staging, text)?;
     fs::rename(&staging, path).map_err(failed("write", path))
 }
 
