@@ -7,6 +7,7 @@ use corelog_engine::tenant::{
     Action, RegistryChange, Role, Rotation, ScramCredential, TenantAccess, User, UserDescription,
     UserPatch,
 };
+use corelog_net::auth::user_name::is_external_subject;
 
 use crate::password_hashing::{Salts, hash_password};
 use crate::service::Service;
@@ -110,6 +111,7 @@ impl Users<'_> {
         let resource = format!("{} tenant={tenant:.128}", describe_user(name))
             + &format!(" role={role:?}").to_lowercase();
         let allows_external_login = self.service.is_operator();
+        check_new_name(name, allows_external_login)?;
         if credentials.is_empty() && !allows_external_login {
             let detail = format!(
                 "user {name:.255} needs a password, because a token or a client certificate can log in only as a user \
@@ -217,13 +219,16 @@ impl Users<'_> {
                         patch,
                     })
                 }
-                Err(_) if creates => Ok(RegistryChange::CreateUser {
-                    name,
-                    tenant: own_tenant,
-                    role: patch.role.unwrap_or(Role::User),
-                    credentials: patch.set_credentials,
-                    allows_external_login,
-                }),
+                Err(_) if creates => {
+                    check_new_name(&name, allows_external_login)?;
+                    Ok(RegistryChange::CreateUser {
+                        name,
+                        tenant: own_tenant,
+                        role: patch.role.unwrap_or(Role::User),
+                        credentials: patch.set_credentials,
+                        allows_external_login,
+                    })
+                }
                 Err(error) => Err(error),
             }
         });
@@ -234,17 +239,29 @@ impl Users<'_> {
     }
 
     /// Like [`Self::authorize_user_change`], but a user who has a password may change it.
-    fn authorize_patch(self, name: &str, role: Option<Role>) -> Result<(), Rejection> {
-        let has_password = |user: &User| !user.credentials.is_empty();
-        if name == self.service.principal().name
-            && role.is_none()
-            && self
-                .service
-                .with_registry(|registry| registry.user(name).is_some_and(has_password))
-        {
-            return self.service.authorize(Action::DescribeBrokers);
+    fn authorize_patch(self, name: &str, role: Option<Role>) -> Result<(), DetailedRejection> {
+        let principal = self.service.principal();
+        let password_version = self.service.with_registry(|registry| {
+            let user = registry.user(name)?;
+            (!user.credentials.is_empty()).then_some(user.version)
+        });
+        if name != principal.name || role.is_some() || password_version.is_none() {
+            return Ok(self.authorize_user_change(name, role)?);
         }
-        self.authorize_user_change(name, role)
+        if principal.version == password_version {
+            return Ok(self.service.authorize(Action::DescribeBrokers)?);
+        }
+        // Whoever has only the kept password could otherwise revoke the one that replaces it.
+        self.authorize_user_change(name, role).map_err(|rejection| {
+            if !matches!(rejection, Rejection::ClusterAuthorizationFailed(_)) {
+                return rejection.into();
+            }
+            let detail = format!(
+                "a session of an old password cannot change the credentials of user {name}; log in with the \
+                 current password"
+            );
+            DetailedRejection::new(rejection, detail)
+        })
     }
 
     /// Only an operator may change a user who is or becomes an operator or a monitor.
@@ -268,6 +285,16 @@ impl Users<'_> {
     fn user_scope(self) -> Option<TenantId> {
         (!self.service.is_operator()).then_some(self.service.principal().tenant_id)
     }
+}
+
+fn check_new_name(name: &str, is_operator: bool) -> Result<(), DetailedRejection> {
+    if is_operator || !is_external_subject(name) {
+        return Ok(());
+    }
+    let detail = format!(
+        "the name {name:.255} has the form of the subject of a token or a certificate; an operator must create this user"
+    );
+    Err(DetailedRejection::new(Rejection::InvalidRequest, detail))
 }
 
 /// The user, for the audit log. A name with spaces is quoted, so that it cannot imitate the fields after it.
