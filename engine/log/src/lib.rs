@@ -107,7 +107,7 @@ pub use operations::{DiskQueue, IssuedRequest, OperationIds, RequestList};
 pub use preallocation::{PreallocationBudget, PreallocationSettings};
 pub use progress::{
     Appended, BatchChunks, FoundRecord, LogError, LogPhase, LogProgress, ReadId, ReadStatus,
-    Recovered, TimeQuery,
+    Recovered, TimeQuery, VerifiedBatch,
 };
 pub use reader::BlockScan;
 pub use retention::RetentionBounds;
@@ -116,4 +116,4 @@ pub use salvage::{OfflineLog, Salvaged};
 pub use seal::PRODUCERS_BYTES_MAX;
 pub use settings::{LogSettings, StepBytes};
 pub use state::{Compacted, TombstonePass, stored_identity};
-pub use writer::{BatchBuffer, VerifiedBatch};
+pub use writer::BatchBuffer;

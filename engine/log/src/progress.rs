@@ -147,9 +147,19 @@ pub struct Appended {
     /// The batches with offset and epoch set, for the tail cache.
     pub bytes: Bytes,
     /// Their positions in `bytes`. The headers are those that were passed in, without the offset and the epoch.
-    pub batches: Vec<crate::VerifiedBatch>,
+    pub batches: Vec<VerifiedBatch>,
 }
 
+/// The header and byte range of one batch in a [`crate::BatchBuffer`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VerifiedBatch {
+    /// The batch header.
+    pub header: BatchHeader,
+    /// The index of the first byte.
+    pub start: usize,
+    /// The index after the last byte.
+    pub end: usize,
+}
 /// Batches read from disk or memory.
 ///
 /// Each chunk holds one or more complete batches, in order. The first batch may start below the

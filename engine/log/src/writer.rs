@@ -19,21 +19,10 @@ use super::appender::SegmentAppender;
 use super::batch_check::record_count;
 use super::io::Reply;
 use super::preallocation::Usage;
-use super::progress::LogResult;
+use super::progress::{LogResult, VerifiedBatch};
 use super::store::Store;
 use super::task::AppendTask;
 use super::{Appended, DiskQueue, LogError, LogProgress, LogSettings, PreallocationBudget};
-
-/// The header and byte range of one batch in a [`BatchBuffer`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct VerifiedBatch {
-    /// The batch header.
-    pub header: BatchHeader,
-    /// The index of the first byte.
-    pub start: usize,
-    /// The index after the last byte.
-    pub end: usize,
-}
 
 /// Complete batches to append, with valid lengths and checksums.
 #[derive(Debug)]

@@ -10,6 +10,7 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
+use super::brokers::reject_removed;
 use super::decisions::Decisions;
 use super::moves::{add_replica, is_obsolete, is_optional_copy, place_successor};
 use super::placement::{Obstacle, Occupancy, Vacancy};
@@ -657,17 +658,6 @@ fn find_broker<'a>(broker: BrokerId, view: &View<'a>) -> Result<&'a Broker, Deta
         Some(registered) => Ok(registered),
         None => reject(format!("broker {broker} is unknown")),
     }
-}
-
-/// Rejects a change that applies only to a member.
-pub(super) fn reject_removed(broker: BrokerId, image: &Image) -> Result<(), DetailedRejection> {
-    if !image.broker(broker).is_some_and(Broker::is_decommissioned) {
-        return Ok(());
-    }
-    let detail = format!(
-        "broker {broker} is removed; to use it again, start it and run `corelog cluster decommission {broker} --cancel`"
-    );
-    Err(DetailedRejection::new(Rejection::InvalidRequest, detail))
 }
 
 fn find_partition<'a>(

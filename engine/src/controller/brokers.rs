@@ -14,7 +14,7 @@ use crate::ids::{
 use crate::metadata::record::{Address, BrokerRegistered, LossAccepted, MetadataRecord};
 use crate::metadata::recovery::{LEADER_EPOCH_GAP, PRODUCER_ID_GAP};
 use crate::metadata::{
-    BROKER_ADDRESSES_MAX, CORES_MAX, Durability, FAULT_TOLERANT_REPLICAS, FeatureRange,
+    BROKER_ADDRESSES_MAX, Broker, CORES_MAX, Durability, FAULT_TOLERANT_REPLICAS, FeatureRange,
     HostedReplica, Image, Partition, STRING_BYTES_MAX, Topic,
 };
 use crate::rejection::{DetailedRejection, Rejection};
@@ -320,4 +320,15 @@ pub fn initialize_log(
             proposer,
         }]),
     }
+}
+
+/// Rejects a change that applies only to a member.
+pub(super) fn reject_removed(broker: BrokerId, image: &Image) -> Result<(), DetailedRejection> {
+    if !image.broker(broker).is_some_and(Broker::is_decommissioned) {
+        return Ok(());
+    }
+    let detail = format!(
+        "broker {broker} is removed; to use it again, start it and run `corelog cluster decommission {broker} --cancel`"
+    );
+    Err(DetailedRejection::new(Rejection::InvalidRequest, detail))
 }

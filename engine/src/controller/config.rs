@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use alloc::{format, vec};
 
-use super::admin::reject_removed;
+use super::brokers::reject_removed;
 use super::placement::check_coordinator_zone;
 use super::topics::TopicDefaults;
 use crate::ids::BrokerId;

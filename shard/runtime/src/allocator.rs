@@ -44,6 +44,8 @@ impl<A: GlobalAlloc> IoAllocator<A> {
         layout.size() < BLOCK_BYTES_MIN && !cost::is_counting()
     }
 
+    /// # Safety
+    /// As for [`GlobalAlloc::alloc`].
     #[cold]
     #[inline(never)]
     unsafe fn allocate_unusual(&self, layout: Layout) -> *mut u8 {
@@ -58,6 +60,8 @@ impl<A: GlobalAlloc> IoAllocator<A> {
         block
     }
 
+    /// # Safety
+    /// As for [`GlobalAlloc::dealloc`].
     #[cold]
     #[inline(never)]
     unsafe fn release_unusual(&self, block: *mut u8, layout: Layout) {

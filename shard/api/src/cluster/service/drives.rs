@@ -144,7 +144,8 @@ impl Drives<'_> {
 
     fn require_reachable(self, broker: BrokerId) -> Result<(), DetailedRejection> {
         let shard = &self.service.shard;
-        if shard.image(|image| (image.broker(broker)).is_none_or(|it| it.is_decommissioned())) {
+        if shard.image(|image| (image.broker(broker)).is_none_or(|known| known.is_decommissioned()))
+        {
             let detail = format!("the cluster has no broker {broker}");
             return Err(DetailedRejection::new(Rejection::InvalidRequest, detail));
         }
