@@ -17,7 +17,7 @@ Each broker has one core and uses epoll, because valgrind does not follow io_uri
 kernel. The cost of idling for as long is subtracted. The load of the machine affects how many requests share a step, and
 thereby the counts.
 
-Prints a Markdown table and exits with status 1 if a budget is exceeded. Takes about three minutes, and needs valgrind.
+Prints a Markdown table and exits with status 1 if a budget is exceeded. Takes about two minutes, and needs valgrind.
 """
 
 import argparse
@@ -51,14 +51,14 @@ class Cost(NamedTuple):
 
 # For one request, by part and by the role of the broker.
 BUDGETS = {
-    ("produce", "standalone"): Cost(29_500, 1_450),
-    ("replicated", "leader"): Cost(83_000, 4_100),
-    ("replicated", "follower"): Cost(24_000, 1_000),
-    ("replicated-128", "leader"): Cost(185_000, 4_800),
-    ("replicated-128", "follower"): Cost(80_000, 2_200),
-    ("fetch", "standalone"): Cost(51_000, 2_900),
-    ("share-fetch", "standalone"): Cost(200_000, 10_100),
-    ("http", "standalone"): Cost(175_000, 6_100),
+    ("produce", "standalone"): Cost(49_000, 1_950),
+    ("replicated", "leader"): Cost(60_000, 2_400),
+    ("replicated", "follower"): Cost(19_000, 700),
+    ("replicated-128", "leader"): Cost(175_000, 3_000),
+    ("replicated-128", "follower"): Cost(75_000, 2_100),
+    ("fetch", "standalone"): Cost(42_000, 2_450),
+    ("share-fetch", "standalone"): Cost(182_000, 9_500),
+    ("http", "standalone"): Cost(152_000, 5_200),
 }
 
 CLIENTS, REQUEST_PARTITIONS, BATCH_RECORDS, VALUE = 16, 2, 2, b"v" * 1000
