@@ -1,4 +1,4 @@
-//! The worker of `docs/http.md`, and its requests while a partition is unavailable.
+//! The worker of `examples/http/`, and its requests while a partition is unavailable.
 
 use std::collections::BTreeSet;
 use std::fs;
