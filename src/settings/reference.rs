@@ -66,6 +66,8 @@ pub fn as_toml(rows: &[SettingRow]) -> String {
 mod tests {
     #![allow(clippy::unwrap_used, clippy::panic)]
 
+    use std::collections::BTreeMap;
+
     use corelog_engine::controller::TopicDefaults;
     use corelog_engine::metadata::{FeatureRange, GroupConfig, Image, Partitioner};
     use corelog_harness::reference::{assert_generated, code, table};
@@ -113,6 +115,7 @@ mod tests {
 
     #[test]
     fn reference_lists_the_topic_and_group_settings() {
+        const PAGE: &str = "docs/topics.md";
         let defaults = TopicDefaults::default().with_config(&Image::new());
         for (kind, settings) in [
             ("topic", defaults.topic.describe(Partitioner::Murmur2)),
@@ -124,19 +127,26 @@ mod tests {
             let (ignored, effective): (Vec<_>, Vec<_>) = settings
                 .into_iter()
                 .partition(|setting| setting.documentation.starts_with("No effect"));
-            for (region, settings) in [
-                (format!("{kind} settings"), effective),
-                (format!("{kind} settings without effect"), ignored),
-            ] {
-                let rows = settings.iter().map(|setting| {
-                    [
-                        code(setting.name),
-                        code(&setting.value),
-                        setting.documentation.into(),
-                    ]
-                });
-                assert_generated("docs/topics.md", &region, &table(HEADER, rows));
+            let rows = effective.iter().map(|setting| {
+                [
+                    code(setting.name),
+                    code(&setting.value),
+                    setting.documentation.into(),
+                ]
+            });
+            assert_generated(PAGE, &format!("{kind} settings"), &table(HEADER, rows));
+
+            let mut names = BTreeMap::<&str, Vec<String>>::new();
+            for setting in &ignored {
+                let reason = setting.documentation.trim_start_matches("No effect: ");
+                names.entry(reason).or_default().push(code(setting.name));
             }
+            let rows = names
+                .into_iter()
+                .map(|(reason, names)| [names.join(", "), reason.into()]);
+            let region = format!("{kind} settings without effect");
+            let header = ["Setting", "Ignored because"];
+            assert_generated(PAGE, &region, &table(header, rows));
         }
     }
 

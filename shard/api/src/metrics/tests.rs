@@ -387,7 +387,7 @@ impl Collector for Section {
 }
 
 /// Describes a metric family, given the text that follows its `# HELP`. The labels are those of its first sample.
-fn reference_row(family: &str) -> [String; 4] {
+fn reference_row(family: &str) -> [String; 3] {
     let mut lines = family.lines();
     let (name, help) = lines.next().unwrap().split_once(' ').unwrap();
     let (_, kind) = lines.next().unwrap().rsplit_once(' ').unwrap();
@@ -397,12 +397,15 @@ fn reference_row(family: &str) -> [String; 4] {
         .split(['{', ','])
         .filter_map(|pair| pair.split_once('='));
     let labels = Vec::from_iter(pairs.map(|(label, _)| code(label)));
-    let suffix = if kind == "counter" { "_total" } else { "" };
+    let (suffix, note) = match kind {
+        "counter" => ("_total", ""),
+        "histogram" => ("", " (histogram)"),
+        _ => ("", ""),
+    };
     [
         code(&format!("{name}{suffix}")),
-        kind.into(),
         labels.join(", "),
-        help.into(),
+        format!("{help}{note}"),
     ]
 }
 
@@ -411,7 +414,7 @@ fn reference_lists_the_metrics() {
     let sections = SECTIONS.iter().map(|&(heading, parts)| {
         let text = encode_snapshot(Section(parts)).unwrap();
         let rows = text.split("# HELP ").skip(1).map(reference_row);
-        let header = ["Metric", "Type", "Labels", "Meaning"];
+        let header = ["Metric", "Labels", "Meaning"];
         format!("## {heading}\n\n{}", table(header, rows))
     });
     assert_generated(
