@@ -213,14 +213,19 @@ mod tests {
 
     #[test]
     fn reference_lists_the_commands() {
-        let commands = leaves(&definition()).into_iter();
-        let rows =
-            commands.map(|(path, leaf)| [code(&path), leaf.get_about().unwrap().to_string()]);
-        assert_generated(
-            "docs/cli.md",
-            "commands",
-            &table(["Command", "Purpose"], rows),
-        );
+        let root = definition();
+        let commands = root.get_subcommands().filter(|child| !child.is_hide_set());
+        let rows = commands.map(|command| {
+            let paths = leaves(command).into_iter();
+            let names = paths.filter_map(|(path, _)| Some(code(path.split_once(' ')?.1)));
+            [
+                code(&format!("corelog {}", command.get_name())),
+                command.get_about().unwrap().to_string(),
+                Vec::from_iter(names).join(", "),
+            ]
+        });
+        let header = ["Command", "Purpose", "Subcommands"];
+        assert_generated("docs/cli.md", "commands", &table(header, rows));
     }
 
     #[test]
