@@ -83,9 +83,6 @@ mod tests {
         if setting.kafka_name() != setting.name() {
             description += &format!(" Kafka tools call it `{}`.", setting.kafka_name());
         }
-        if !reference().iter().any(|row| row.key == setting.name()) {
-            description += " It cannot be set at startup.";
-        }
         let scope = if setting.is_per_broker() {
             "broker"
         } else {
@@ -109,8 +106,13 @@ mod tests {
         assert_generated(PAGE, "broker settings", &table(HEADER, rows));
 
         let header = ["Setting", "Default", "Scope", "Description"];
-        let rows = ClusterSetting::ALL.iter().copied().map(cluster_row);
-        assert_generated(PAGE, "cluster settings", &table(header, rows));
+        let settings = ClusterSetting::ALL.iter().copied();
+        let (startup, stored): (Vec<_>, Vec<_>) =
+            settings.partition(|setting| reference().iter().any(|row| row.key == setting.name()));
+        for (region, settings) in [("cluster settings", startup), ("stored settings", stored)] {
+            let rows = settings.into_iter().map(cluster_row);
+            assert_generated(PAGE, region, &table(header, rows));
+        }
     }
 
     #[test]
