@@ -64,8 +64,33 @@ const MIRRORED_PAYLOADS_MAX: usize = 64;
 pub struct VerifiedBatches {
     bytes: Bytes,
     batches: Vec<VerifiedBatch>,
+    summary: Summary,
     references: Option<Box<References>>,
     mirror_source: Option<Box<TopicId>>,
+}
+
+/// What the path of a publish asks about its batches several times.
+#[derive(Clone, Copy, Debug)]
+struct Summary {
+    records: u64,
+    start: Option<BatchStart>,
+}
+
+impl Summary {
+    #[inline]
+    fn of(batches: &[VerifiedBatch]) -> Self {
+        let records = |batch: &VerifiedBatch| u64::from(batch.header.record_count.unsigned_abs());
+        match batches {
+            [only] => Self {
+                records: records(only),
+                start: BatchStart::from_header(&only.header),
+            },
+            _ => Self {
+                records: batches.iter().map(records).sum(),
+                start: None,
+            },
+        }
+    }
 }
 
 /// The payloads that the records of a publish refer to.
@@ -131,10 +156,7 @@ impl VerifiedBatches {
     /// The total number of records. Only mirrored batches can occupy more offsets than that.
     #[inline]
     pub fn record_count(&self) -> u64 {
-        self.batches
-            .iter()
-            .map(|batch| u64::from(batch.header.record_count.unsigned_abs()))
-            .sum()
+        self.summary.records
     }
 
     /// The number of offsets that have no record.
@@ -150,10 +172,7 @@ impl VerifiedBatches {
     /// producers send one batch per publish.
     #[inline]
     pub fn start(&self) -> Option<BatchStart> {
-        match &self.batches[..] {
-            [only] => BatchStart::from_header(&only.header),
-            _ => None,
-        }
+        self.summary.start
     }
 
     /// Replaces the producer's timestamps with the broker's append time, for topics that use
@@ -176,6 +195,7 @@ impl VerifiedBatches {
         Self {
             bytes: bytes.freeze(),
             batches,
+            summary: self.summary,
             references: self.references,
             mirror_source: self.mirror_source,
         }
@@ -204,6 +224,7 @@ impl VerifiedBatches {
     }
 
     /// Whether every batch uses `codec`.
+    #[inline]
     pub fn uses_codec(&self, codec: Codec) -> bool {
         self.batches
             .iter()
@@ -244,6 +265,7 @@ impl VerifiedBatches {
 
     /// Returns the buffer and the batch ranges without cloning, so that a uniquely owned buffer
     /// stays uniquely owned.
+    #[inline]
     pub fn into_buffer(self) -> BatchBuffer {
         BatchBuffer {
             bytes: self.bytes,
@@ -260,14 +282,15 @@ impl VerifiedBatches {
             Ok(header) => header,
             Err(error) => panic_invalid_internal_batch(&error),
         };
-        let end = batch.len();
+        let batches = alloc::vec![VerifiedBatch {
+            header,
+            start: 0,
+            end: batch.len()
+        }];
         Self {
             bytes: batch,
-            batches: alloc::vec![VerifiedBatch {
-                header,
-                start: 0,
-                end
-            }],
+            summary: Summary::of(&batches),
+            batches,
             references: None,
             mirror_source: None,
         }
@@ -335,6 +358,7 @@ impl<C> Decode<'_, C> for VerifiedBatches {
         }
         Ok(Self {
             bytes,
+            summary: Summary::of(&batches),
             batches,
             references,
             mirror_source: None,
@@ -390,9 +414,8 @@ impl PublishRules {
         mirror_source: None,
     };
 
-    /// The rules for publishing one batch to a topic at the time `now`.
-    pub fn for_topic(settings: &TopicSettings, now: Wall) -> Self {
-        let now_ms = i64::try_from(now.0).unwrap_or(i64::MAX);
+    /// The rules for publishing one batch to a topic at the time zero. See [`Self::at`].
+    pub fn for_topic(settings: &TopicSettings) -> Self {
         // A delayed message is only in the topic until a group has read it, which a paused or a later group has not. The
         // last tenth of the retention is left for workers to process them.
         let delay_ms_max = match settings.retention().ms {
@@ -405,19 +428,34 @@ impl PublishRules {
             decompressed_record_bytes_max: settings.max_decompressed_bytes(),
             is_ordered: settings.contract().is_ordered(),
             batches_max: 1,
-            received: now,
+            received: Wall(0),
             timestamps_ms: match settings.timestamp_type {
                 TimestampType::CreateTime => (
-                    now_ms.saturating_sub(settings.timestamp_before_max_ms()),
-                    now_ms.saturating_add(settings.timestamp_after_max_ms()),
+                    settings.timestamp_before_max_ms().saturating_neg(),
+                    settings.timestamp_after_max_ms(),
                 ),
                 TimestampType::LogAppendTime => Self::PERMISSIVE.timestamps_ms,
             },
-            deliver_at_ms_max: now.0.saturating_add(delay_ms_max),
+            deliver_at_ms_max: delay_ms_max,
             compression: settings.compression(),
             requires_keys: settings.is_compacted() || settings.deduplication_window_ms() > 0,
             mirror_source: None,
         }
+    }
+
+    /// Turns the rules for the time zero into those for `now`.
+    #[inline]
+    #[must_use]
+    pub fn at(mut self, now: Wall) -> Self {
+        debug_assert_eq!(self.received, Wall(0), "the rules are for another time");
+        let (earliest_ms, latest_ms) = &mut self.timestamps_ms;
+        if *earliest_ms != i64::MIN {
+            *earliest_ms = earliest_ms.saturating_add_unsigned(now.0);
+        }
+        *latest_ms = latest_ms.saturating_add_unsigned(now.0);
+        self.deliver_at_ms_max = self.deliver_at_ms_max.saturating_add(now.0);
+        self.received = now;
+        self
     }
 
     /// Checks the decompressed size of a record in a batch with `codec`.
@@ -549,7 +587,7 @@ pub struct BatchValidator {
 
 impl BatchValidator {
     /// Creates a validator for `bytes`, the record batches published to one partition.
-    #[inline]
+    #[inline(always)]
     pub fn new(bytes: Bytes, rules: PublishRules) -> Self {
         Self {
             bytes,
@@ -736,6 +774,7 @@ impl BatchValidator {
     }
 
     /// Like [`Self::accept_records`], but also lists the invalid records of a rejected batch.
+    #[inline(always)]
     fn validate_records(&mut self, body: &[u8]) -> Result<(), PublishRejection> {
         let Err(error) = self.accept_records(body) else {
             return Ok(());
@@ -799,8 +838,10 @@ impl BatchValidator {
         } else {
             scan.deliver_at_ms_max
         };
-        self.rules
-            .check_delay(deliver_at_ms_max, corelog_batch::record_lengths(body))?;
+        if deliver_at_ms_max > 0 {
+            self.rules
+                .check_delay(deliver_at_ms_max, corelog_batch::record_lengths(body))?;
+        }
         if self.rules.mirror_source.is_some() {
             if scan.reserved_header_at.is_some() {
                 let records = corelog_batch::record_refs(&batch.header, body).flatten();
@@ -875,6 +916,7 @@ impl BatchValidator {
         let references = self.references.take();
         Ok(Progress::Done(VerifiedBatches {
             bytes,
+            summary: Summary::of(&batches),
             batches,
             references,
             mirror_source: self.rules.mirror_source.map(Box::new),
@@ -1083,7 +1125,7 @@ mod tests {
             let (settings, _) = TopicSettings::default().with_configs(&configs).unwrap();
             let rules = PublishRules {
                 batch_bytes_max: BATCH_BYTES_MAX,
-                ..PublishRules::for_topic(&settings, Wall(1))
+                ..PublishRules::for_topic(&settings).at(Wall(1))
             };
             let batch = builder.build().unwrap().freeze();
             match BatchValidator::new(batch, rules).step(usize::MAX) {

@@ -1,7 +1,7 @@
 //! The inputs (events) and outputs (effects) of a core's state machine.
 
 use alloc::collections::BTreeMap;
-use alloc::vec::Vec;
+use alloc::vec::{Drain, Vec};
 
 use crate::context::{Acknowledgment, PartitionEffect};
 use crate::disk::{DiskLevel, DiskResult, OperationId};
@@ -10,7 +10,7 @@ use crate::ids::{BrokerId, CoreIndex, LogId, PartitionId, TenantId, TopicId};
 use crate::log::IssuedRequest;
 use crate::metadata::MetadataRecord;
 use crate::partition::protocol::{ControlRequest, PeerBody, PeerMessage, ReplicaReport};
-use crate::request::{Change, Request, RequestId, RequestResult, Response, WatcherId};
+use crate::request::{Change, Published, Request, RequestId, RequestResult, Response, WatcherId};
 use crate::share::ShareAction;
 use crate::store::{StoreId, StoreRequest, StoreResult};
 
@@ -204,37 +204,61 @@ impl Effects {
         self.others.truncate(placeholders);
     }
 
+    /// Offers each acknowledgment of a publish to `take`, and removes it if that returns `true`. They are the most frequent
+    /// effects, and this spares them the moves of [`Self::drain`].
+    #[inline]
+    pub fn take_acknowledgments(
+        &mut self,
+        mut take: impl FnMut(RequestId, &mut Published) -> bool,
+    ) {
+        self.ordered.retain_mut(|effect| match effect {
+            PartitionEffect::Reply {
+                id,
+                response: Ok(Acknowledgment::Published(published)),
+            } => !take(*id, published),
+            _ => true,
+        });
+    }
+
     /// Removes all effects, and returns them in order.
     #[inline]
     pub fn drain(&mut self) -> impl Iterator<Item = Effect> {
         let mut others = self.others.drain(..);
-        self.ordered.drain(..).map(move |effect| match effect {
-            PartitionEffect::Disk(issued) => Effect::Disk(issued),
-            PartitionEffect::Transfer(transfer) => Effect::Transfer(transfer),
-            PartitionEffect::Store { id, request } => Effect::Store { id, request },
-            PartitionEffect::Reply { id, response } => Effect::Reply {
-                id,
-                response: response.map(|acknowledgment| match acknowledgment {
-                    Acknowledgment::Published(published) => Response::Published(published),
-                    Acknowledgment::RecordsDeleted(start) => Response::RecordsDeleted(start),
-                }),
-            },
-            PartitionEffect::Propose(record) => Effect::Propose(record),
-            PartitionEffect::Send {
-                broker,
-                core,
-                message,
-            } => Effect::Send {
-                broker,
-                core,
-                message,
-            },
-            PartitionEffect::ReportToController(partition, log_id, report) => {
-                Effect::ReportToController(partition, log_id, report)
-            }
-            PartitionEffect::Report(report) => Effect::Report(report),
-            PartitionEffect::Placeholder => others.next().expect("a placeholder has no effect"),
-        })
+        self.ordered
+            .drain(..)
+            .map(move |effect| lift(effect, &mut others))
+    }
+}
+
+/// Converts an effect of the partition layer. Inlined, it would take each effect apart into the fields of all variants.
+#[inline(never)]
+fn lift(effect: PartitionEffect, others: &mut Drain<'_, Effect>) -> Effect {
+    match effect {
+        PartitionEffect::Disk(issued) => Effect::Disk(issued),
+        PartitionEffect::Transfer(transfer) => Effect::Transfer(transfer),
+        PartitionEffect::Store { id, request } => Effect::Store { id, request },
+        PartitionEffect::Reply { id, response } => Effect::Reply {
+            id,
+            response: response.map(|acknowledgment| match acknowledgment {
+                Acknowledgment::Published(published) => Response::Published(published),
+                Acknowledgment::RecordsDeleted(start) => Response::RecordsDeleted(start),
+            }),
+        },
+        PartitionEffect::Propose(record) => Effect::Propose(record),
+        PartitionEffect::Send {
+            broker,
+            core,
+            message,
+        } => Effect::Send {
+            broker,
+            core,
+            message,
+        },
+        PartitionEffect::ReportToController(partition, log_id, report) => {
+            Effect::ReportToController(partition, log_id, report)
+        }
+        PartitionEffect::Report(report) => Effect::Report(report),
+        PartitionEffect::Placeholder => others.next().expect("a placeholder has no effect"),
     }
 }
 

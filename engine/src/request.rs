@@ -156,6 +156,9 @@ impl Request {
 /// The results of several publishes, in their order.
 pub type PublishResults = Vec<Result<Published, Rejection>>;
 
+/// The results of a group of publishes, or an error that applies to all of them.
+pub type GroupResult = Result<PublishResults, Rejection>;
+
 /// A response, or an error that applies to the entire request.
 pub type RequestResult = Result<Response, Rejection>;
 

@@ -3,7 +3,7 @@
 //! The memory pools, the quotas and the connections to other brokers are built on it, and
 //! [`crate::shard::Shard`] is composed of them.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use corelog_engine::metadata::{Config, Image};
 use corelog_runtime::channel::Sender;
 
 use crate::counters::ShardCounters;
+use crate::memo::Generation;
 use crate::mesh::ToSupport;
 use crate::resolved_settings::ResolvedSettings;
 use crate::stop_signal::StopSignal;
@@ -23,13 +24,14 @@ use crate::tls::CoreTls;
 pub(crate) struct CoreContext {
     pub core: CoreIndex,
     pub settings: ResolvedSettings,
-    /// Only the shard steps it. It is never borrowed across an `.await`.
+    /// Only [`Self::step`] steps it. It is never borrowed across an `.await`.
     pub state: RefCell<CoreState>,
     pub counters: Rc<ShardCounters>,
     pub tls: CoreTls,
     pub support: Sender<ToSupport>,
     /// Triggered when the core stops accepting work.
     pub stopping: Rc<StopSignal>,
+    generation: Cell<Generation>,
 }
 
 impl fmt::Debug for CoreContext {
@@ -59,7 +61,29 @@ impl CoreContext {
             tls,
             support,
             stopping: Rc::default(),
+            generation: Cell::default(),
         })
+    }
+
+    /// Runs a step of the engine.
+    pub fn step(&self, step: impl FnOnce(&mut CoreState)) {
+        let facts = |state: &CoreState| (state.metadata_records(), state.has_stale_metadata());
+        let mut state = self.state.borrow_mut();
+        let before = facts(&state);
+        step(&mut state);
+        if facts(&state) != before {
+            self.start_generation();
+        }
+    }
+
+    #[inline]
+    pub fn generation(&self) -> Generation {
+        self.generation.get()
+    }
+
+    /// Outdates every [`Memo`](crate::memo::Memo) of the core.
+    pub fn start_generation(&self) {
+        self.generation.update(Generation::next);
     }
 
     /// Reads this core's copy of the metadata image.
@@ -73,6 +97,7 @@ impl CoreContext {
     }
 
     /// Whether the core has stopped accepting work.
+    #[inline]
     pub fn is_stopping(&self) -> bool {
         self.stopping.is_triggered()
     }

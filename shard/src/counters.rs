@@ -299,7 +299,7 @@ impl Default for ShardCounters {
 
 impl ShardCounters {
     /// Adds one to `counter`.
-    #[inline]
+    #[inline(always)]
     pub fn increment(&self, counter: Counter) {
         match counter {
             Counter::AnonymousRequest => self.anonymous_requests.update(|count| count + 1),

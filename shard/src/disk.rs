@@ -4,10 +4,12 @@
 
 use std::cell::RefCell;
 use std::collections::{HashMap, VecDeque};
+use std::hash::BuildHasherDefault;
 use std::io;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::path::{Path, PathBuf};
 
+use ahash::AHasher;
 use corelog_engine::disk::{
     DiskError, DiskReply, DiskRequest, DiskResult, FileId, LogFile, Preallocation, REMOVED_NAME,
     directory_path,
@@ -49,7 +51,8 @@ pub struct Disk {
 
 #[derive(Debug, Default)]
 struct OpenFiles {
-    by_id: HashMap<FileId, DirectFile>,
+    /// Only the broker chooses the keys.
+    by_id: HashMap<FileId, DirectFile, BuildHasherDefault<AHasher>>,
     order: VecDeque<FileId>,
 }
 
@@ -93,7 +96,7 @@ impl Disk {
             } => {
                 let start = *from;
                 from.0 += bytes as u64;
-                self.extend(*file, start, *from, *mode).await
+                Box::pin(self.extend(*file, start, *from, *mode)).await
             }
             &mut DiskRequest::Read {
                 file,
@@ -137,10 +140,11 @@ impl Disk {
     /// Performs one request.
     pub async fn perform(&self, request: DiskRequest) -> DiskResult {
         request.assert_aligned();
+        // Boxing keeps the state of the rare requests out of the task of every read and write.
         match request {
-            DiskRequest::List { partition } => self.list(&partition).await,
+            DiskRequest::List { partition } => Box::pin(self.list(&partition)).await,
             DiskRequest::Create { file, zeroed_bytes } => {
-                to_disk_result(self.create(file, zeroed_bytes).await)
+                to_disk_result(Box::pin(self.create(file, zeroed_bytes)).await)
             }
             DiskRequest::Read {
                 file,
@@ -157,18 +161,20 @@ impl Disk {
                 from,
                 to,
                 mode,
-            } => to_disk_result(self.extend(file, from, to, mode).await),
-            DiskRequest::Sync { file } => to_disk_result(self.sync(file).await),
+            } => to_disk_result(Box::pin(self.extend(file, from, to, mode)).await),
+            DiskRequest::Sync { file } => to_disk_result(Box::pin(self.sync(file)).await),
             DiskRequest::Truncate { file, length_bytes } => {
-                to_disk_result(self.truncate(file, length_bytes).await)
+                to_disk_result(Box::pin(self.truncate(file, length_bytes)).await)
             }
             DiskRequest::Replace { file, content } => {
                 self.evict_file(&file);
-                to_disk_result(self.replace(&file, content).await)
+                to_disk_result(Box::pin(self.replace(&file, content)).await)
             }
-            DiskRequest::Rename { file, to } => to_disk_result(self.rename(file, to).await),
+            DiskRequest::Rename { file, to } => {
+                to_disk_result(Box::pin(self.rename(file, to)).await)
+            }
             DiskRequest::Remove { partition, files } => {
-                to_disk_result(self.remove(partition, &files).await)
+                to_disk_result(Box::pin(self.remove(partition, &files)).await)
             }
             DiskRequest::Yield { .. } => {
                 yield_now().await;
@@ -183,7 +189,7 @@ impl Disk {
                 keeps_files,
             } => {
                 self.release(&partition);
-                to_disk_result(self.remove_directory(partition, keeps_files).await)
+                to_disk_result(Box::pin(self.remove_directory(partition, keeps_files)).await)
             }
         }
     }
@@ -271,7 +277,11 @@ impl Disk {
         if let Some(file) = self.open.borrow().by_id.get(&id) {
             return Ok(file.clone());
         }
-        let file = DirectFile::open(&self.root.join(id.path()), SyncMode::SyncedWrites).await?;
+        let file = Box::pin(DirectFile::open(
+            &self.root.join(id.path()),
+            SyncMode::SyncedWrites,
+        ))
+        .await?;
         self.cache_file(id, file.clone());
         Ok(file)
     }

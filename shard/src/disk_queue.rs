@@ -406,8 +406,9 @@ impl DiskQueue {
 }
 
 impl ClassQueue {
+    #[inline(always)]
     fn start_next(&mut self, started_max: usize) -> Option<DiskOperation> {
-        if self.started >= started_max {
+        if self.waiting.is_empty() || self.started >= started_max {
             return None;
         }
         let work = self.waiting.pop()?;

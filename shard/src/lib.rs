@@ -20,6 +20,7 @@ pub mod log_limiter;
 pub mod recent_log;
 pub mod stop_signal;
 pub mod semaphore;
+pub mod memo;
 mod memory_pool;
 pub mod password_hashing;
 pub mod connection_limit;

@@ -7,7 +7,8 @@
 //! Invariants:
 //! 1. No frame is decoded before the peer has authenticated.
 //! 2. Each send queue is bounded. Excess messages are dropped and counted.
-//! 3. A send queue serves tenants by weight, and the messages of one tenant in order.
+//! 3. A send queue serves tenants by weight, and the messages of one tenant in order. Its unit is a *run* of one tenant's
+//!    consecutive messages, so that a step with many partitions is counted and scheduled once.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use corelog_control::handshake::ConnectionKind;
 use corelog_engine::fairness::{FairQueue, Share, SharedLimit};
-use corelog_engine::ids::BrokerId;
+use corelog_engine::ids::{BrokerId, TopicId};
 use corelog_engine::limits::{BATCH_BYTES_MAX, SHARED_FRAME_BYTES_MAX};
 use corelog_engine::partition::protocol::{PeerBody, PeerMessage};
 use corelog_engine::vitals::Segments;
@@ -48,6 +49,9 @@ const _: () = assert!(
 
 /// Queued messages are coalesced into one write until it reaches this size.
 const WRITE_COALESCE_BYTES: usize = 1 << 20;
+
+/// A run takes no more messages once it has this size.
+const RUN_BYTES: usize = 64 << 10;
 
 /// Approximate size of a message without its batches.
 const MESSAGE_OVERHEAD_BYTES: usize = 256;
@@ -108,8 +112,8 @@ impl Links {
             .detach();
             queue
         });
-        let share = context.image(|image| image.share_of_topic(message.partition.topic));
-        if !link.borrow_mut().push(share, message) {
+        let share_of = |topic| context.image(|image| image.share_of_topic(topic));
+        if !link.borrow_mut().push(message, share_of) {
             context
                 .counters
                 .record_rejection(AdmissionRejection::LinkFull);
@@ -128,10 +132,39 @@ fn estimated_size(message: &PeerMessage) -> usize {
     MESSAGE_OVERHEAD_BYTES + payload_bytes
 }
 
+/// A number of messages, and their estimated size.
+#[derive(Clone, Copy, Debug, Default)]
+struct Amount {
+    messages: usize,
+    bytes: usize,
+}
+
+/// The encoded messages of a complete run.
+#[derive(Debug)]
+struct Run {
+    share: Share,
+    amount: Amount,
+    parts: Vec<Bytes>,
+}
+
+/// The run that further messages may join.
+#[derive(Debug)]
+struct OpenRun {
+    share: Share,
+    /// The topic of the last message.
+    topic: TopicId,
+    amount: Amount,
+    /// What the limits leave for the run. They do not change while it is open.
+    room: Amount,
+}
+
 /// The unsent messages of a link.
 #[derive(Debug)]
 struct SendQueue {
-    messages: FairQueue<(Share, PeerMessage)>,
+    runs: FairQueue<Run>,
+    open: Option<OpenRun>,
+    /// The messages of the open run.
+    frames: Frames,
     count: SharedLimit,
     bytes: SharedLimit,
     sender: Option<Waker>,
@@ -142,7 +175,9 @@ struct SendQueue {
 impl SendQueue {
     fn new() -> Self {
         Self {
-            messages: FairQueue::new(WRITE_COALESCE_BYTES as u64),
+            runs: FairQueue::new(WRITE_COALESCE_BYTES as u64),
+            open: None,
+            frames: Frames::default(),
             count: SharedLimit::new(QUEUED_MESSAGES_MAX),
             bytes: SharedLimit::new(QUEUED_BYTES_MAX),
             sender: None,
@@ -150,45 +185,98 @@ impl SendQueue {
         }
     }
 
+    fn is_empty(&self) -> bool {
+        self.runs.is_empty() && self.frames.bytes() == 0
+    }
+
     /// Returns `false` if the tenant's part of the queue is full.
-    fn push(&mut self, share: Share, message: PeerMessage) -> bool {
-        let tenant = share.tenant;
-        let bytes = estimated_size(&message);
-        if !self.count.fits(tenant, 1) || !self.bytes.fits(tenant, bytes) {
+    fn push(&mut self, message: PeerMessage, share_of: impl FnOnce(TopicId) -> Share) -> bool {
+        let topic = message.partition.topic;
+        let share = match &self.open {
+            Some(run) if run.topic == topic => run.share,
+            _ => share_of(topic),
+        };
+        if self
+            .open
+            .as_ref()
+            .is_some_and(|run| run.share != share || run.amount.bytes >= RUN_BYTES)
+        {
+            self.close_run();
+        }
+        let run = self.open.get_or_insert_with(|| OpenRun {
+            share,
+            topic,
+            amount: Amount::default(),
+            room: Amount {
+                messages: self.count.available(share.tenant),
+                bytes: self.bytes.available(share.tenant),
+            },
+        });
+        run.topic = topic;
+        let grown = Amount {
+            messages: run.amount.messages + 1,
+            bytes: run.amount.bytes + estimated_size(&message),
+        };
+        if grown.messages > run.room.messages || grown.bytes > run.room.bytes {
             return false;
         }
-        self.count.add(tenant, 1);
-        self.bytes.add(tenant, bytes);
-        self.messages.push_back(tenant, (share, message));
-        self.check_invariants();
+        match self.frames.push(message) {
+            Ok(()) => run.amount = grown,
+            Err(error) => tracing::error!(%error, "failed to encode a replication message"),
+        }
         if let Some(sender) = self.sender.take() {
             sender.wake();
         }
         true
     }
 
-    fn pop(&mut self) -> Option<PeerMessage> {
-        let (share, message) = self.messages.pop()?;
-        let bytes = estimated_size(&message);
-        self.messages.charge(share, bytes as u64);
-        self.count.release(share.tenant, 1);
-        self.bytes.release(share.tenant, bytes);
-        self.check_invariants();
-        Some(message)
-    }
-
-    /// Asserts invariant 2 in debug builds.
-    fn check_invariants(&self) {
-        debug_assert_eq!(
-            self.messages.len(),
-            self.count.capped_total(),
-            "invariant 2: a message is not counted"
+    fn close_run(&mut self) {
+        let Some(OpenRun { share, amount, .. }) =
+            self.open.take().filter(|run| run.amount.messages > 0)
+        else {
+            return;
+        };
+        self.count.add(share.tenant, amount.messages);
+        self.bytes.add(share.tenant, amount.bytes);
+        let parts = self.frames.take();
+        self.runs.push_back(
+            share.tenant,
+            Run {
+                share,
+                amount,
+                parts,
+            },
         );
         debug_assert!(
-            self.messages.len() <= QUEUED_MESSAGES_MAX * 5 / 4
+            self.count.capped_total() <= QUEUED_MESSAGES_MAX * 5 / 4
                 && self.bytes.capped_total() <= QUEUED_BYTES_MAX * 5 / 4,
             "invariant 2: the send queue exceeds its shared limits"
         );
+    }
+
+    fn pop(&mut self) -> Option<Run> {
+        self.close_run();
+        let run = self.runs.pop()?;
+        self.runs.charge(run.share, run.amount.bytes as u64);
+        self.count.release(run.share.tenant, run.amount.messages);
+        self.bytes.release(run.share.tenant, run.amount.bytes);
+        Some(run)
+    }
+
+    /// Removes the messages for one write.
+    fn take_write(&mut self) -> Vec<Bytes> {
+        let (mut parts, mut bytes) = (Vec::new(), 0);
+        while bytes < WRITE_COALESCE_BYTES
+            && let Some(mut run) = self.pop()
+        {
+            bytes += run.amount.bytes;
+            if parts.is_empty() {
+                parts = run.parts;
+            } else {
+                parts.append(&mut run.parts);
+            }
+        }
+        parts
     }
 }
 
@@ -196,7 +284,7 @@ impl SendQueue {
 async fn wait_for_message(queue: &RefCell<SendQueue>) {
     poll_fn(|task| {
         let mut queue = queue.borrow_mut();
-        if !queue.messages.is_empty() {
+        if !queue.is_empty() {
             return Poll::Ready(());
         }
         queue.sender = Some(task.waker().clone());
@@ -226,10 +314,12 @@ async fn run_link(
             Err(error) => {
                 // Discard the queued messages, which would be stale by the time the peer is
                 // reachable.
-                while queue.borrow_mut().pop().is_some() {
-                    context
-                        .counters
-                        .record_rejection(AdmissionRejection::LinkDown);
+                while let Some(run) = queue.borrow_mut().pop() {
+                    for _ in 0..run.amount.messages {
+                        context
+                            .counters
+                            .record_rejection(AdmissionRejection::LinkDown);
+                    }
                 }
                 error
             }
@@ -250,7 +340,6 @@ async fn send_messages(stream: &Stream, queue: &RefCell<SendQueue>) -> io::Error
         let _ = reader.read(&mut [0; 1]).await;
         closed_flag.set(true);
     });
-    let mut frames = Frames::default();
     let error = loop {
         if timeout(IDLE_TIMEOUT, wait_for_message(queue))
             .await
@@ -261,14 +350,8 @@ async fn send_messages(stream: &Stream, queue: &RefCell<SendQueue>) -> io::Error
         if is_closed.get() {
             break io::ErrorKind::ConnectionAborted.into();
         }
-        while frames.bytes() < WRITE_COALESCE_BYTES
-            && let Some(message) = queue.borrow_mut().pop()
-        {
-            if let Err(error) = frames.push(message) {
-                tracing::error!(%error, "failed to encode a replication message");
-            }
-        }
-        if let Err(error) = stream.write_all_parts(&mut frames.take()).await {
+        let mut parts = queue.borrow_mut().take_write();
+        if let Err(error) = stream.write_all_parts(&mut parts).await {
             break error;
         }
     };
@@ -374,10 +457,57 @@ pub async fn read_frame(
 mod tests {
     use std::io::Read;
 
+    use corelog_engine::ids::{LogId, Offset, PartitionId, PartitionIndex, TenantId};
     use corelog_runtime::test_clock::TestClock;
     use corelog_runtime::{CoreOptions, run_core};
 
     use super::*;
+
+    fn message(tenant: u8, offset: u64) -> PeerMessage {
+        PeerMessage {
+            partition: PartitionId {
+                topic: TopicId([tenant; 16]),
+                partition: PartitionIndex(0),
+            },
+            from: LogId([1; 16]),
+            to: LogId([2; 16]),
+            body: PeerBody::RepairRequest {
+                offset: Offset(offset),
+            },
+        }
+    }
+
+    #[test]
+    fn full_queue_leaves_room_and_an_early_turn_for_another_tenant() -> io::Result<()> {
+        let share_of = |topic: TopicId| Share {
+            tenant: TenantId(topic.0[0].into()),
+            weight: 1,
+        };
+        let mut queue = SendQueue::new();
+        let accepted = (0..)
+            .take_while(|offset| queue.push(message(1, *offset), share_of))
+            .count();
+        assert_eq!(accepted, QUEUED_MESSAGES_MAX);
+        assert!(queue.push(message(2, 0), share_of));
+
+        let mut received = BytesMut::new();
+        while !queue.is_empty() {
+            received.extend(queue.take_write());
+        }
+        let mut sent = Vec::new();
+        while let Some(frame) = take_frame(&mut received)? {
+            sent.push(replication::decode(frame).map_err(io::Error::other)?);
+        }
+        let turn = sent.iter().position(|sent| *sent == message(2, 0)).unwrap();
+        assert!(turn <= RUN_BYTES / MESSAGE_OVERHEAD_BYTES, "{turn}");
+        sent.remove(turn);
+        assert!(
+            sent.into_iter()
+                .eq((0..accepted as u64).map(|offset| message(1, offset)))
+        );
+        assert!(queue.push(message(1, 0), share_of));
+        Ok(())
+    }
 
     #[test]
     fn idle_link_closes_its_connection() -> io::Result<()> {

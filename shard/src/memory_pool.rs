@@ -89,6 +89,7 @@ impl MemoryPool {
     }
 
     /// Issues the ticket of a new reservation.
+    #[inline]
     pub fn ticket(&mut self, tenant: TenantId) -> Ticket {
         self.last_ticket += 1;
         Ticket {
@@ -117,6 +118,7 @@ impl MemoryPool {
 
     /// Adds `bytes` to the `held_bytes` of a ticket, or queues the ticket until it succeeds or
     /// [`MemoryPool::finish`] is called.
+    #[inline]
     pub fn poll_acquire(
         &mut self,
         ticket: Ticket,
@@ -163,10 +165,14 @@ impl MemoryPool {
     }
 
     /// The ticket needs no more bytes: it leaves the queue and gives up its overdraft.
+    #[inline]
     pub fn finish(&mut self, ticket: Ticket) {
-        if self.queues.is_empty() && self.overdrafts.is_empty() {
-            return;
+        if !self.queues.is_empty() || !self.overdrafts.is_empty() {
+            self.withdraw(ticket);
         }
+    }
+
+    fn withdraw(&mut self, ticket: Ticket) {
         self.dequeue(ticket);
         self.overdrafts.retain(|holder| *holder != ticket);
         self.wake();

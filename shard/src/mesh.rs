@@ -29,7 +29,8 @@ use corelog_engine::partition::protocol::{ControlRequest, PeerMessage, ReplicaRe
 use corelog_engine::quota::{ClientKey, QuotaView, Rate, TokenGrant, TokenRequest, UsageTable};
 use corelog_engine::rejection::DetailedRejection;
 use corelog_engine::request::{
-    Change, PartitionDescription, Publish, Request, RequestId, RequestResult, WatcherId,
+    Change, GroupResult, PartitionDescription, Publish, Request, RequestId, RequestResult,
+    WatcherId,
 };
 use corelog_engine::share::Stall;
 use corelog_engine::tenant::{Author, Registry, RegistryChange, Role};
@@ -88,7 +89,7 @@ pub enum ToCore {
         /// The publishes, in the order of the request.
         publishes: Vec<Publish>,
         /// The channel for their results.
-        reply: Reply<RequestResult>,
+        reply: Reply<GroupResult>,
         /// The tenant whose share of the core they use.
         share: Share,
         /// When they were sent.

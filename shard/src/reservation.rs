@@ -14,6 +14,7 @@
 use std::cell::{Cell, RefCell, RefMut};
 use std::future::poll_fn;
 use std::rc::Rc;
+use std::task::{Poll, Waker};
 
 use corelog_runtime::tenants;
 
@@ -167,6 +168,7 @@ impl Pools {
         self.reserved_bytes.get() - self.charged_bytes.get()
     }
 
+    #[inline]
     fn get(&self, pool: Pool) -> RefMut<'_, MemoryPool> {
         self.pools[pool as usize].borrow_mut()
     }
@@ -211,6 +213,7 @@ pub struct Reservation {
 
 impl Reservation {
     /// An empty reservation. Its position in the pool's queue is fixed now.
+    #[inline(always)]
     pub fn new(pools: &Rc<Pools>, pool: Pool) -> Self {
         let ticket = pools.get(pool).ticket(tenants::current().tenant);
         Self {
@@ -272,24 +275,27 @@ impl Reservation {
 
     /// Waits until the reservation holds at least `bytes`. After the last call, or after canceling one,
     /// the caller must call [`Reservation::finish`] or drop the reservation.
-    pub async fn grow_to(&mut self, bytes: usize) {
+    #[inline]
+    pub fn grow_to(&mut self, bytes: usize) -> impl Future<Output = ()> {
+        let mut has_waited = false;
+        poll_fn(move |context| self.poll_grow_to(bytes, &mut has_waited, context.waker()))
+    }
+
+    fn poll_grow_to(&mut self, bytes: usize, has_waited: &mut bool, waker: &Waker) -> Poll<()> {
         let more = bytes.saturating_sub(self.bytes);
         if more == 0 {
-            return;
+            return Poll::Ready(());
         }
-        let mut has_waited = false;
-        poll_fn(|context| {
-            let poll = self
-                .pool()
-                .poll_acquire(self.ticket, self.bytes, more, context.waker());
-            if poll.is_pending() && !std::mem::replace(&mut has_waited, true) {
-                self.pools.context.counters.increment(Counter::BudgetWait);
-            }
-            poll
-        })
-        .await;
-        self.pools.update_total(|total| total + more);
-        self.bytes = bytes;
+        let poll = self
+            .pool()
+            .poll_acquire(self.ticket, self.bytes, more, waker);
+        if poll.is_ready() {
+            self.pools.update_total(|total| total + more);
+            self.bytes = bytes;
+        } else if !std::mem::replace(has_waited, true) {
+            self.pools.context.counters.increment(Counter::BudgetWait);
+        }
+        poll
     }
 
     /// The reserved bytes.
@@ -319,10 +325,12 @@ impl Reservation {
     }
 
     /// Declares that the reservation will not wait again.
+    #[inline]
     pub fn finish(&mut self) {
         self.pool().finish(self.ticket);
     }
 
+    #[inline]
     fn pool(&self) -> RefMut<'_, MemoryPool> {
         self.pools.get(self.pool)
     }

@@ -44,6 +44,7 @@ use crate::counters::{AdmissionRejection, IoTotals, ShardCounters};
 use crate::forwarding::Forwarder;
 use crate::latency::Latencies;
 use crate::links::Links;
+use crate::memo::Generation;
 use crate::mesh::{CoreReport, CoreSenders, Owner, ReplicaActivity, ToCore, ToSupport};
 use crate::quotas::CoreQuotas;
 use crate::reservation::Pools;
@@ -74,7 +75,7 @@ mod worker_heartbeats;
 pub use ack_timer::AckTimer;
 pub use fetches::read_parked;
 use intake::Recipient;
-pub use pending::PendingResponse;
+pub use pending::{PendingGroup, PendingResponse};
 pub(crate) use tenant_inboxes::TenantInboxes;
 pub use watchers::FetchWatcher;
 pub use worker_heartbeats::WorkerHeartbeats;
@@ -257,6 +258,12 @@ impl Shard {
         self.context.image(read)
     }
 
+    /// The generation for which a [`Memo`](crate::memo::Memo) must be computed.
+    #[inline]
+    pub fn generation(&self) -> Generation {
+        self.context.generation()
+    }
+
     /// The effective cluster settings.
     pub fn config(&self) -> Config {
         self.context.config()
@@ -340,7 +347,7 @@ impl Shard {
 
     fn run_step(self: &Rc<Self>, step: impl FnOnce(&mut CoreState, &mut Effects)) {
         let mut effects = self.spare_effects.borrow_mut().pop().unwrap_or_default();
-        step(&mut self.context.state.borrow_mut(), &mut effects);
+        self.context.step(|state| step(state, &mut effects));
         self.perform(&mut effects);
         for started_at in self.context.state.borrow_mut().take_fetch_starts() {
             let duration_us = clock::monotonic().0.saturating_sub(started_at.0);
@@ -363,6 +370,7 @@ impl Shard {
     }
 
     fn perform(self: &Rc<Self>, effects: &mut Effects) {
+        self.acknowledge_publishes(effects);
         for effect in effects.drain() {
             match effect {
                 Effect::Disk(issued) => self.queue_disk_operation(issued),
@@ -430,12 +438,6 @@ impl Shard {
             Request::Publish(publish) => self.collect(
                 vec![publish],
                 Recipient::Single(responder),
-                share,
-                clock::monotonic(),
-            ),
-            Request::Publishes(_, publishes) => self.collect(
-                publishes,
-                Recipient::Group(responder),
                 share,
                 clock::monotonic(),
             ),
@@ -693,9 +695,11 @@ impl Shard {
     }
 
     /// Whether a request that needs `bytes` is larger than the whole budget. If so, it is counted and logged.
+    #[inline]
     pub fn exceeds_budget(&self, bytes: usize) -> bool {
         let limit = self.context.settings.resources.memory_bytes;
         if bytes > limit {
+            std::hint::cold_path();
             self.counters
                 .record_rejection(AdmissionRejection::ExceedsBudget);
             tracing::warn!(
@@ -795,6 +799,7 @@ pub struct InFlightGuard(Rc<Shard>);
 
 impl InFlightGuard {
     /// Increments the count.
+    #[inline]
     pub fn new(shard: &Rc<Shard>) -> Self {
         shard
             .kafka_requests_in_flight

@@ -53,6 +53,7 @@ pub struct StopWait {
 impl Future for StopWait {
     type Output = ();
 
+    #[inline]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         if self.signal.is_triggered() {
             return Poll::Ready(());
@@ -63,13 +64,19 @@ impl Future for StopWait {
             .as_ref()
             .is_some_and(|registered| registered.will_wake(waker))
         {
-            self.registered = Some(waker.clone());
-            self.signal
-                .waiters
-                .borrow_mut()
-                .insert(self.id, waker.clone());
+            self.register(waker);
         }
         Poll::Pending
+    }
+}
+
+impl StopWait {
+    fn register(&mut self, waker: &Waker) {
+        self.registered = Some(waker.clone());
+        self.signal
+            .waiters
+            .borrow_mut()
+            .insert(self.id, waker.clone());
     }
 }
 

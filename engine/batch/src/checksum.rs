@@ -13,18 +13,22 @@ const ONE: u32 = 1 << 31;
 /// The polynomial x^8, which shifts a CRC by one byte.
 const BYTE_SHIFT: u32 = ONE >> 8;
 
-/// Shift polynomials for each base-256 digit of a length, least significant digit first.
-static SHIFT_TABLE: [[u32; 256]; 4] = {
-    let mut powers = [[ONE; 256]; 4];
+/// The bits of one digit of a length. With this many, the length of a small batch needs no multiplication.
+const DIGIT_BITS: u32 = 12;
+const DIGITS: usize = 1 << DIGIT_BITS;
+
+/// Shift polynomials for each digit of a length, least significant digit first.
+static SHIFT_TABLE: [[u32; DIGITS]; 3] = {
+    let mut powers = [[ONE; DIGITS]; 3];
     let mut unit_shift = BYTE_SHIFT;
     let mut place = 0;
     while place < powers.len() {
         let mut digit = 1;
-        while digit < 256 {
+        while digit < DIGITS {
             powers[place][digit] = multiply(unit_shift, powers[place][digit - 1]);
             digit += 1;
         }
-        unit_shift = multiply(unit_shift, powers[place][255]);
+        unit_shift = multiply(unit_shift, powers[place][DIGITS - 1]);
         place += 1;
     }
     powers
@@ -48,6 +52,7 @@ const OVERFLOW_TABLE: [u32; 256] = {
 };
 
 /// Multiplies two polynomials modulo the generator.
+#[inline]
 const fn multiply(left: u32, right: u32) -> u32 {
     // The lowest power is then in the highest bit.
     let product = multiply_without_carry(left, right) << 1;
@@ -61,6 +66,7 @@ const fn multiply(left: u32, right: u32) -> u32 {
 }
 
 /// Uses integer multiplications of every fourth bit. A column then sums at most eight bits, so its carries do not reach the next.
+#[inline]
 const fn multiply_without_carry(left: u32, right: u32) -> u64 {
     const EVERY_FOURTH: u64 = 0x1111_1111_1111_1111;
     let mut product = 0;
@@ -90,24 +96,28 @@ impl CrcShift {
     ///
     /// # Panics
     /// If the length is 4 GiB or more.
+    #[inline(always)]
     pub fn for_length(bytes: usize) -> Self {
         assert!(
             bytes < 1 << 32,
             "CRC shift of {bytes} bytes must be below 4 GiB"
         );
-        let [digit, higher @ ..] = (bytes as u32).to_le_bytes();
         let [lowest, others @ ..] = &SHIFT_TABLE;
-        let mut power = lowest[usize::from(digit)];
-        for (powers, digit) in others.iter().zip(higher) {
-            if digit != 0 {
-                power = multiply(powers[usize::from(digit)], power);
+        let mut power = lowest[bytes % DIGITS];
+        let mut higher = bytes >> DIGIT_BITS;
+        for powers in others {
+            if higher == 0 {
+                break;
             }
+            power = multiply(powers[higher % DIGITS], power);
+            higher >>= DIGIT_BITS;
         }
         Self(power)
     }
 
     /// Returns the CRC-32C of a range with CRC `first` followed by a range with CRC `second`. The
     /// second range must have the length that this shift was computed for.
+    #[inline]
     pub fn combine(self, first: u32, second: u32) -> u32 {
         multiply(self.0, first) ^ second
     }

@@ -40,6 +40,7 @@ impl Codec {
     }
 
     /// Returns the codec for the three codec bits, or `None` if it is unknown.
+    #[inline]
     pub fn from_code(code: u8) -> Option<Codec> {
         Codec::ALL.into_iter().find(|codec| codec.code() == code)
     }

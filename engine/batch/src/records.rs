@@ -255,34 +255,50 @@ impl Cursor {
         }
         if self.index == self.record_count {
             self.ended = true;
-            return (reader.remaining() > 0).then(|| {
-                Err(self.error(RecordError::BytesAfterLastRecord(reader.remaining() as u32)))
-            });
+            return self.check_end(reader).err().map(Err);
         }
-        match read_record(reader).and_then(|record| self.check_offset_delta(record)) {
-            Ok(record) => {
-                self.index += 1;
-                Some(Ok(record))
-            }
-            Err(cause) => {
-                self.ended = true;
-                Some(Err(self.error(cause)))
-            }
+        let start = *reader;
+        let record = self.advance(reader);
+        self.ended = record.is_none();
+        Some(record.ok_or_else(|| self.clone().explain(start)))
+    }
+
+    /// Reads the next record, or returns `None` if it is invalid. Carrying the error through would double the time of a scan.
+    #[inline(always)]
+    fn advance<'a>(&mut self, reader: &mut Reader<'a>) -> Option<RecordRef<'a>> {
+        let record = self.read(reader).ok()?;
+        self.offset_delta_min = record.offset_delta.saturating_add(1);
+        self.index += 1;
+        Some(record)
+    }
+
+    /// The error of the record at `reader`, which [`Self::advance`] has refused.
+    #[cold]
+    #[inline(never)]
+    fn explain(self, mut reader: Reader<'_>) -> BatchError {
+        match self.read(&mut reader) {
+            Err(cause) => self.error(cause),
+            Ok(_) => unreachable!("a valid record was refused"),
         }
     }
 
     #[inline(always)]
-    fn check_offset_delta<'a>(
-        &mut self,
-        record: RecordRef<'a>,
-    ) -> Result<RecordRef<'a>, RecordError> {
+    fn read<'a>(&self, reader: &mut Reader<'a>) -> Result<RecordRef<'a>, RecordError> {
+        let record = read_record(reader)?;
         let delta = record.offset_delta;
         if delta < self.offset_delta_min || delta > self.last_offset_delta {
             let valid = (self.offset_delta_min, self.last_offset_delta);
             return Err(RecordError::OffsetDelta { delta, valid });
         }
-        self.offset_delta_min = delta.saturating_add(1);
         Ok(record)
+    }
+
+    #[inline(always)]
+    fn check_end(&self, reader: &Reader<'_>) -> Result<(), BatchError> {
+        match reader.remaining() {
+            0 => Ok(()),
+            bytes => Err(self.error(RecordError::BytesAfterLastRecord(bytes as u32))),
+        }
     }
 
     fn error(&self, cause: RecordError) -> BatchError {
@@ -480,27 +496,18 @@ pub fn scan_records(header: &BatchHeader, body: &[u8]) -> Result<RecordScan, Bat
         header_error: None,
     };
     let (mut cursor, mut reader) = (Cursor::new(header), Reader::new(body));
-    while let Some(record) = cursor.next(&mut reader) {
-        let record = record?;
-        let index = cursor.index - 1;
-        if record.headers.len() > 1
-            && let Err(cause) = headers::check(record.headers.clone())
-        {
-            scan.header_error
-                .get_or_insert(BatchError::Record { index, cause });
-        }
+    while cursor.index < cursor.record_count {
+        let start = reader;
+        let Some(record) = cursor.advance(&mut reader) else {
+            return Err(cursor.explain(start));
+        };
         let mut bytes = record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
-        for HeaderRef { key, value } in record.headers.clone() {
-            bytes += key.len() + value.map_or(0, <[u8]>::len);
-            scan.has_relative_delays |= key == headers::DELAY_MS.as_bytes();
-            scan.has_uploads |= key == headers::UPLOAD_ID.as_bytes();
-            if headers::is_reserved(key) {
-                scan.reserved_header_at.get_or_insert(record.offset_delta);
-            }
-            if key == DELIVER_AT.as_bytes() {
-                let time_ms = value.and_then(number).unwrap_or(u64::MAX);
-                scan.deliver_at_ms_max = scan.deliver_at_ms_max.max(time_ms);
-            }
+        if record.headers.remaining > 0 {
+            bytes += scan.add_headers(
+                record.headers.clone(),
+                cursor.index - 1,
+                record.offset_delta,
+            );
         }
         scan.largest_record_bytes = scan.largest_record_bytes.max(bytes);
         let timestamp_ms = record.timestamp_ms(header);
@@ -513,7 +520,35 @@ pub fn scan_records(header: &BatchHeader, body: &[u8]) -> Result<RecordScan, Bat
         }
         scan.null_keys += u32::from(record.key.is_none());
     }
+    cursor.check_end(&reader)?;
     Ok(scan)
+}
+
+impl RecordScan {
+    /// Notes the headers of the record with this index and offset delta. Returns their content bytes.
+    #[inline(never)]
+    fn add_headers(&mut self, all: HeaderRefs<'_>, index: u32, offset_delta: i32) -> usize {
+        if all.len() > 1
+            && let Err(cause) = headers::check(all.clone())
+        {
+            self.header_error
+                .get_or_insert(BatchError::Record { index, cause });
+        }
+        let mut bytes = 0;
+        for HeaderRef { key, value } in all {
+            bytes += key.len() + value.map_or(0, <[u8]>::len);
+            self.has_relative_delays |= key == headers::DELAY_MS.as_bytes();
+            self.has_uploads |= key == headers::UPLOAD_ID.as_bytes();
+            if headers::is_reserved(key) {
+                self.reserved_header_at.get_or_insert(offset_delta);
+            }
+            if key == DELIVER_AT.as_bytes() {
+                let time_ms = value.and_then(number).unwrap_or(u64::MAX);
+                self.deliver_at_ms_max = self.deliver_at_ms_max.max(time_ms);
+            }
+        }
+        bytes
+    }
 }
 
 /// Returns the content size (key, value and headers) of the largest record in a decompressed body.

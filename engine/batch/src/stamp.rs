@@ -11,6 +11,7 @@ use crate::header::{
 /// # Panics
 ///
 /// If `batch` is shorter than a header. Verify the batch first.
+#[inline]
 pub fn stamp(batch: &mut [u8], base_offset: i64, leader_epoch: i32) {
     assert!(
         batch.len() >= HEADER_BYTES,

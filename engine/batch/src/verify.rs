@@ -49,6 +49,7 @@ impl Default for BatchLimits {
 /// # Errors
 ///
 /// The first failed check. [`BatchError::kind`] gives the error to return to the producer.
+#[inline]
 pub fn verify_producer_batch(
     bytes: &[u8],
     limits: &BatchLimits,
@@ -128,6 +129,7 @@ pub fn verify_stored_batch(bytes: &[u8]) -> Result<BatchHeader, BatchError> {
     Ok(header)
 }
 
+#[inline]
 fn verify_length_and_checksum(header: &BatchHeader, bytes: &[u8]) -> Result<(), BatchError> {
     let batch_bytes = header.batch_bytes();
     if bytes.len() < batch_bytes {
@@ -153,6 +155,7 @@ fn verify_length_and_checksum(header: &BatchHeader, bytes: &[u8]) -> Result<(), 
 }
 
 /// Each record takes at least [`RECORD_BYTES_MIN`] bytes, which bounds the count of an uncompressed batch.
+#[inline]
 fn verify_count_fits(header: &BatchHeader, codec: Codec) -> Result<(), BatchError> {
     let records = usize::try_from(header.record_count).unwrap_or(0);
     if codec == Codec::None && records > header.body_bytes() / RECORD_BYTES_MIN {
@@ -164,6 +167,7 @@ fn verify_count_fits(header: &BatchHeader, codec: Codec) -> Result<(), BatchErro
     Ok(())
 }
 
+#[inline]
 fn verify_producer(header: &BatchHeader) -> Result<(), BatchError> {
     let complete = header.producer_epoch >= 0 && header.base_sequence >= 0;
     if header.producer_id < NO_PRODUCER_ID || (header.has_producer_id() && !complete) {

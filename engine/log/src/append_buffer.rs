@@ -48,6 +48,7 @@ impl AppendBuffer {
     }
 
     /// Copies the batches that will be written at `position`.
+    #[inline(always)]
     pub fn copy(&mut self, batches: &[u8], position: u64) -> BytesMut {
         self.recent_bytes = self.recent_bytes.saturating_add(batches.len());
         if let Some(chunk) = &mut self.chunk
@@ -88,6 +89,7 @@ impl Chunk {
     }
 
     /// Returns `None` if the batches do not fit.
+    #[inline(always)]
     fn copy(&mut self, batches: &[u8], position: u64) -> Option<BytesMut> {
         // The positions differ after a roll, a truncation or a large batch.
         let skipped = position.wrapping_sub(self.position) as usize % BLOCK_BYTES;

@@ -215,6 +215,7 @@ impl SegmentAppender {
     }
 
     /// Bytes that are not durable.
+    #[inline]
     pub fn staged_bytes(&self) -> u64 {
         self.end - self.durable_position
     }
@@ -235,6 +236,7 @@ impl SegmentAppender {
     }
 
     /// Stages a batch at the end. [`SegmentAppender::flush`] writes it, and takes its first bytes from `head`.
+    #[inline]
     pub fn append(&mut self, header: &BatchHeader, bytes: Bytes, head: Bytes, time_ms: u64) {
         debug_assert!(bytes.starts_with(&head), "head differs from its batch");
         let start = self.end();

@@ -88,6 +88,7 @@ fn validate_header(header: &BatchHeader, expected: Offset) -> Result<(), String>
 
 /// Extends the running CRC-32C `crc` with `batch`. `batch_crc` covers all but the first bytes of
 /// the batch, so only those are read.
+#[inline]
 pub(super) fn add_batch_crc(crc: u32, batch: &[u8], batch_crc: u32) -> u32 {
     let (prefix, covered) = batch.split_at(corelog_batch::CRC_COVERS_FROM);
     let shift = corelog_batch::CrcShift::for_length(covered.len());

@@ -66,6 +66,7 @@ impl SparseIndex {
     ///
     /// # Panics
     /// If the position or offset delta exceeds 32 bits. Segments roll before that.
+    #[inline(always)]
     pub fn add_batch(
         &mut self,
         offset: Offset,

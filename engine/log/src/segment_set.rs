@@ -122,6 +122,7 @@ impl SegmentSet {
     }
 
     /// The appenders of the open segments, oldest first.
+    #[inline]
     pub fn appenders(&self) -> impl ExactSizeIterator<Item = &SegmentAppender> {
         self.appenders.iter()
     }
@@ -215,6 +216,7 @@ impl SegmentSet {
     }
 
     /// Stages a batch in the active segment. Its offset and epoch must already be set in `bytes`.
+    #[inline]
     pub fn append(
         &mut self,
         header: &BatchHeader,

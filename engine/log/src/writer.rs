@@ -131,6 +131,7 @@ impl Writer {
         bytes
     }
 
+    #[inline(always)]
     fn copy(&mut self, batches: &[u8], store: &Store) -> BytesMut {
         let position = end_position(store);
         self.buffer.get_or_insert_default().copy(batches, position)
@@ -147,21 +148,23 @@ impl Writer {
             store.state.mark_compacted();
         }
         store.state.mark_dirty();
-        if must_roll_before(bytes.len() as u64, store) {
-            store.roll();
-        }
-        if store
-            .segments
-            .active()
-            .is_some_and(SegmentAppender::is_empty)
-        {
+        let position = match store.segments.active() {
+            Some(active) if !must_roll_before(active, bytes.len() as u64, store) => {
+                active.end().position
+            }
+            _ => {
+                store.roll();
+                0
+            }
+        };
+        if position == 0 {
             self.segment_started_at = Some(now.wall);
         }
         self.was_active = true;
         self.unmetered_bytes += bytes.len() as u64;
         let interval_bytes = store.settings.index_interval_bytes;
         let buffer = self.buffer.as_mut();
-        let head = buffer.and_then(|buffer| buffer.complete_block(&bytes, end_position(store)));
+        let head = buffer.and_then(|buffer| buffer.complete_block(&bytes, position));
         store
             .segments
             .append(header, bytes, head.unwrap_or_default(), interval_bytes);
@@ -319,15 +322,13 @@ fn end_position(store: &Store) -> u64 {
 }
 
 /// Uses the batch's append time. By the local clock, each old batch that a follower copies would start a segment.
-fn must_roll_before(batch_bytes: u64, store: &Store) -> bool {
-    store.segments.active().is_none_or(|active| {
-        let bytes_max = store.settings.segment_bytes_max.min(SEGMENT_BYTES_CEILING);
-        let end = active.end();
-        !active.is_empty()
-            && (end.position + batch_bytes > bytes_max
-                || end.offset.get() - end.base.get() > SEGMENT_OFFSETS_CEILING
-                || is_too_old(active, store.segments.last_append_ms(), store))
-    })
+fn must_roll_before(active: &SegmentAppender, batch_bytes: u64, store: &Store) -> bool {
+    let bytes_max = store.settings.segment_bytes_max.min(SEGMENT_BYTES_CEILING);
+    let end = active.end();
+    !active.is_empty()
+        && (end.position + batch_bytes > bytes_max
+            || end.offset.get() - end.base.get() > SEGMENT_OFFSETS_CEILING
+            || is_too_old(active, store.segments.last_append_ms(), store))
 }
 
 fn is_too_old(active: &SegmentAppender, time_ms: u64, store: &Store) -> bool {

@@ -31,6 +31,7 @@ use crate::context::{Environment, Resources};
 use crate::drive::DriveState;
 use crate::effect::{CallId, Event};
 use crate::ids::PartitionId;
+use crate::intake::Taken;
 use crate::limits::APPENDS_WAITING_MAX;
 use crate::log::{Journals, LogProgress};
 use crate::metadata::{Applied, Config, MetadataRecord};
@@ -144,15 +145,6 @@ impl Subsystems {
         let mut peer_messages = 0_usize;
         for event in events {
             assert!(event.is_groupable(), "the event needs its own step");
-            if let Event::Request {
-                id,
-                request: Request::Publish(publish),
-            } = event
-            {
-                self.on_publish(id, publish, cx);
-                self.deliver_events(cx);
-                continue;
-            }
             // A follower drops the appends that overflow its queue.
             if matches!(event, Event::Peer(_)) {
                 peer_messages += 1;
@@ -164,6 +156,22 @@ impl Subsystems {
             self.deliver_events(cx);
             // The messages that a settlement releases must go to waiting fetches before a later one sees them.
             while self.shares.advance_next(&mut self.partitions, cx) {
+                self.deliver_events(cx);
+            }
+        }
+        self.finish_step(first_log_effect, cx);
+    }
+
+    /// Like [`Self::step_all`], for publishes.
+    pub fn step_publishes(
+        &mut self,
+        Taken { mut ids, publishes }: Taken<'_>,
+        cx: &mut CoreContext,
+    ) {
+        let first_log_effect = cx.disk_without_poll().effects.len();
+        for publish in publishes {
+            self.on_publish(ids.next().expect("a publish has no id"), publish, cx);
+            if cx.scheduler.has_events() {
                 self.deliver_events(cx);
             }
         }
@@ -332,13 +340,15 @@ impl Subsystems {
     }
 
     /// The entry of every publish. It waits for its topic's partitioner if necessary, and then for any confirmations.
-    #[inline]
+    #[inline(always)]
     fn on_publish(&mut self, id: RequestId, publish: Publish, cx: &mut CoreContext) {
         let partition = publish.partition;
-        if !self.placements.concerns(&publish) {
-            self.append_or_hold(id, publish, cx);
-        } else if let Some(released) = self.placements.admit(id, publish, &mut self.partitions, cx)
+        if !self
+            .placements
+            .must_hold(&publish, &mut self.partitions, cx)
         {
+            self.append_or_hold(id, publish, cx);
+        } else if let Some(released) = self.placements.hold(id, publish, cx) {
             self.on_placed(released, cx);
         } else {
             self.inheritance.start(partition, &self.partitions, cx);
@@ -364,7 +374,7 @@ impl Subsystems {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn append_or_hold(&mut self, id: RequestId, publish: Publish, cx: &mut CoreContext) {
         if self.held.must_hold(&publish, &self.partitions, cx.env) {
             let (held, to) = &mut self.held_writes();
@@ -658,13 +668,18 @@ impl Subsystems {
         self.producers.evict_idle(&mut self.partitions, cx);
     }
 
-    /// Starts the write of a log's appends. Collects progress that needed no disk I/O, such as a lookup served from the index or a
+    /// Starts the write of a log's appends, and passes them to the cache. Collects progress that needed no disk I/O, such as a lookup served from the index or a
     /// stop with nothing to write.
     fn poll_log(&mut self, id: PartitionId, cx: &mut CoreContext) {
         let mut progress = Vec::new();
         if let Some(replica) = self.partitions.poll(id, &mut progress, cx) {
             self.producers.track(replica);
-            self.on_log_progress(id, progress, cx);
+            if let Some((end, bytes)) = replica.store.take_cached() {
+                self.cache.insert(id, end, bytes, &mut self.partitions, cx);
+            }
+            if !progress.is_empty() {
+                self.on_log_progress(id, progress, cx);
+            }
         }
     }
 
@@ -700,6 +715,7 @@ impl Subsystems {
         self.partitions.open_queued(cx);
     }
 
+    #[inline]
     fn deliver_events(&mut self, cx: &mut CoreContext) {
         while let Some((id, event)) = cx.scheduler.next_event() {
             self.on_partition_event(id, event, cx);
@@ -733,7 +749,6 @@ impl Subsystems {
             ..
         } = self;
         match event {
-            PartitionEvent::Cached { end, bytes } => cache.insert(id, end, bytes, partitions, cx),
             PartitionEvent::MemoryNeeded(bytes) => cache.evict_for(bytes, partitions, cx.memory),
             PartitionEvent::HighWatermark => fetches.mark_changed(id),
             PartitionEvent::BatchFailed(start, rejection) => {

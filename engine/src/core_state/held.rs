@@ -123,6 +123,7 @@ impl HeldWrites {
     }
 
     /// Whether the publish needs a confirmation, or follows one that is held.
+    #[inline]
     pub fn must_hold(&self, publish: &Publish, partitions: &Partitions, env: &Environment) -> bool {
         let follows_held = || {
             let start = publish.batches.start();

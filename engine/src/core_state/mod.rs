@@ -68,6 +68,7 @@ use crate::drive::{DriveIndex, DriveState, DriveStatus};
 use crate::effect::{Effects, Event};
 use crate::health::BrokerHealth;
 use crate::ids::{PartitionId, TenantId, TopicId};
+use crate::intake::Taken;
 use crate::load::{BrokerLoad, LogSize, LogSizes, ReplicaLoad, ReportedRole, Traffic};
 use crate::log::LogFloors;
 use crate::metadata::{Applied, Config, Image};
@@ -100,6 +101,7 @@ pub struct CoreState {
     calls: Calls,
     subsystems: Subsystems,
     checks: checks::Checks,
+    metadata_records: u64,
 }
 
 impl CoreState {
@@ -148,6 +150,7 @@ impl CoreState {
             calls: Calls::default(),
             subsystems,
             checks: checks::Checks::default(),
+            metadata_records: 0,
         }
     }
 
@@ -195,13 +198,24 @@ impl CoreState {
         self.run_checks(false);
     }
 
+    /// Like [`Self::step_all`], for the publishes of an [`Intake`](crate::intake::Intake).
+    pub fn step_publishes(&mut self, taken: Taken<'_>, now: Now, effects: &mut Effects) {
+        self.env.now = now;
+        let cx = &mut CoreContext::new(&self.env, &mut self.resources, &mut self.calls, effects);
+        self.subsystems.step_publishes(taken, cx);
+        self.run_checks(false);
+    }
+
     /// Starts a step. Returns the change to the metadata image, if `event` made one.
     fn update_environment(&mut self, event: &Event, now: Now) -> Option<Applied> {
         let env = &mut self.env;
         env.now = now;
         match event {
             // A record that conflicts with an earlier one is a no-op on every broker.
-            Event::Metadata(record) => return env.image.apply(record).ok(),
+            Event::Metadata(record) => {
+                self.metadata_records += 1;
+                return env.image.apply(record).ok();
+            }
             Event::ControllerResponded => env.controller_responded_at = now.monotonic,
             Event::MetadataCurrent(at) => env.metadata_current_at = *at,
             Event::Drive(drive, status) if env.drive(*drive).state != DriveState::Failed => {
@@ -248,7 +262,14 @@ impl CoreState {
         &self.env.image
     }
 
+    /// The number of metadata records that this state has received. The image does not change without one.
+    #[inline]
+    pub fn metadata_records(&self) -> u64 {
+        self.metadata_records
+    }
+
     /// Whether, at the last step, the image had not been known to be current for a whole control lease.
+    #[inline]
     pub fn has_stale_metadata(&self) -> bool {
         self.env
             .now
@@ -287,6 +308,7 @@ impl CoreState {
     }
 
     /// The best level of free space among the drives that have not failed.
+    #[inline]
     pub fn disk_level(&self) -> DiskLevel {
         self.env.disk_level()
     }
@@ -485,17 +507,21 @@ impl CoreState {
     }
 
     /// Like [`CoreState::reserve`], but may exceed the limit. The caller bounds what it charges.
+    #[inline]
     pub fn charge(&mut self, bytes: usize) {
         self.evict_for(bytes);
         self.budget().charge(bytes);
     }
 
+    #[inline]
     fn evict_for(&mut self, bytes: usize) {
         let subsystems = &mut self.subsystems;
         let memory = &mut self.resources.memory;
-        subsystems
-            .cache
-            .evict_for(bytes, &mut subsystems.partitions, memory);
+        if !memory.fits(bytes) {
+            subsystems
+                .cache
+                .evict_for(bytes, &mut subsystems.partitions, memory);
+        }
     }
 
     /// The size of the tail cache, in bytes.

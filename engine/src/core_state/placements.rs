@@ -74,9 +74,16 @@ impl Placements {
         }
     }
 
-    /// Whether [`Self::admit`] could hold or report the publish.
-    pub fn concerns(&self, publish: &Publish) -> bool {
-        publish.key_check.is_some() || self.held.contains_key(&publish.partition)
+    /// Whether a publish must wait for its topic's partitioner, for the sources of its partition, or behind one that does.
+    #[inline(always)]
+    pub fn must_hold(
+        &mut self,
+        publish: &Publish,
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) -> bool {
+        self.held.contains_key(&publish.partition)
+            || publish.key_check.is_some() && self.obstacle(publish, partitions, cx).is_some()
     }
 
     /// The partitions that have held publishes.
@@ -91,23 +98,9 @@ impl Placements {
         }
     }
 
-    /// Holds a publish if necessary. Otherwise returns it.
-    pub fn admit(
-        &mut self,
-        id: RequestId,
-        publish: Publish,
-        partitions: &mut Partitions,
-        cx: &mut Context,
-    ) -> Option<Released> {
+    /// Holds a publish. Returns it with its rejection if its tenant holds too much.
+    pub fn hold(&mut self, id: RequestId, publish: Publish, cx: &Context) -> Option<Released> {
         let partition = publish.partition;
-        if !self.held.contains_key(&partition) && self.obstacle(&publish, partitions, cx).is_none()
-        {
-            return Some(Released {
-                id,
-                publish,
-                rejection: None,
-            });
-        }
         let tenant = cx.env.image.share_of_topic(partition.topic).tenant;
         if self.limit.used(tenant) > 0 && !self.limit.fits(tenant, cost(&publish)) {
             return Some(Released {

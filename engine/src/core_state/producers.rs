@@ -62,16 +62,7 @@ impl ProducerAdmission {
         };
         let follows_redirect = !self.rejected.is_empty()
             && start.is_some_and(|start| self.rejected.follows_redirect(partition, start, cx.now));
-        let replica_count = partitions.iter().len();
-        let result = self.admit(&publish, partitions, cx).and_then(|replica| {
-            let repeated = self.deduplicate(&publish, replica, replica_count, &cx.env.image)?;
-            replica.append_as_leader(publish.batches, repeated, waiter, deadline, cx)?;
-            // A duplicate of a committed batch completes immediately.
-            if replica.has_committed_publishes() {
-                replica.complete_committed(cx);
-            }
-            Ok(())
-        });
+        let result = self.append(publish, waiter, partitions, cx);
         match result {
             Ok(()) => {
                 // Another leader has stored the redirected batch.
@@ -101,6 +92,24 @@ impl ProducerAdmission {
                 }
             }
         }
+    }
+
+    fn append(
+        &mut self,
+        publish: Publish,
+        waiter: Waiter,
+        partitions: &mut Partitions,
+        cx: &mut Context,
+    ) -> Result<(), Rejection> {
+        let replica_count = partitions.iter().len();
+        let replica = self.admit(&publish, partitions, cx)?;
+        let repeated = self.deduplicate(&publish, replica, replica_count, &cx.env.image)?;
+        replica.append_as_leader(publish.batches, repeated, waiter, publish.deadline, cx)?;
+        // A duplicate of a committed batch completes immediately.
+        if replica.has_committed_publishes() {
+            replica.complete_committed(cx);
+        }
+        Ok(())
     }
 
     fn admit<'a>(

@@ -1,7 +1,7 @@
 //! Collects the publishes that reach a core, so that one step handles them together (`docs/decisions.md`).
 //!
 //! Publishes arrive in *groups*: the batches of one request that this core owns. A group has one response, with a result for each
-//! publish. Each tenant's publishes wait separately, until the next iteration of the reactor or the end of its commit window.
+//! publish. Each tenant's publishes wait separately, until the end of the reactor's next iteration or of its commit window.
 //!
 //! Invariants:
 //! 1. The publishes of a tenant are handled in their order of arrival.
@@ -12,18 +12,17 @@ mod window;
 
 use alloc::collections::BTreeMap;
 
-use alloc::vec::Vec;
+use alloc::vec::{Drain, Vec};
 
-use hashbrown::HashMap;
+use slab::Slab;
 use window::CommitWindow;
 
-use crate::effect::Event;
 use crate::ids::TenantId;
 use crate::invariants::invariant;
 use crate::metadata::Image;
 use crate::rejection::Rejection;
 use crate::request::{
-    Publish, PublishResults, Request, RequestId, RequestResult, Response, StageTimes,
+    Publish, PublishResults, Published, RequestId, RequestResult, Response, StageTimes,
 };
 use crate::time::Monotonic;
 
@@ -44,7 +43,7 @@ const SHARED_STEP_MAX: StepSize = StepSize {
     bytes: 128 << 10,
 };
 
-/// The id of a publish has this bit, then the number of its group, and its index in the lowest bits.
+/// The id of a publish has this bit, then the key of its group, and its index in the lowest bits.
 const GROUP_FLAG: u64 = 1 << 63;
 const INDEX_BITS: u32 = 10;
 
@@ -58,6 +57,7 @@ struct StepSize {
 }
 
 /// Whether a sender must add nothing to a group of this many publishes and bytes.
+#[inline]
 pub fn is_group_full(image: &Image, publishes: usize, bytes: usize) -> bool {
     let limit = if image.has_several_tenants() {
         SHARED_STEP_MAX
@@ -101,20 +101,29 @@ pub enum Decision {
 pub struct Intake<R> {
     width_us: u64,
     tenants: BTreeMap<TenantId, Collector>,
-    groups: HashMap<u64, Group<R>, ahash::RandomState>,
-    last_group: u64,
+    groups: Slab<Group<R>>,
+    last_window: u64,
     /// The number of waiting publishes.
     waiting: usize,
     next_sweep: Monotonic,
 }
 
+/// The publishes for one step.
+#[derive(Debug)]
+pub struct Taken<'a> {
+    pub(crate) ids: Drain<'a, RequestId>,
+    pub(crate) publishes: Drain<'a, Publish>,
+}
+
 /// The publishes of one tenant.
 #[derive(Debug)]
 struct Collector {
-    publishes: Vec<(RequestId, Publish)>,
+    publishes: Vec<Publish>,
+    /// The id of each publish.
+    ids: Vec<RequestId>,
     bytes: usize,
     window: CommitWindow,
-    /// The number of the first waiting group.
+    /// The number of the latest window.
     window_number: u64,
     /// When the latest window ends, if it is a timed one.
     window_end: Option<Monotonic>,
@@ -137,9 +146,8 @@ impl<R> Intake<R> {
         Self {
             width_us,
             tenants: BTreeMap::new(),
-            // Fixed seeds are safe because clients do not choose the keys.
-            groups: HashMap::with_hasher(ahash::RandomState::with_seeds(1, 2, 3, 4)),
-            last_group: 0,
+            groups: Slab::new(),
+            last_window: 0,
             waiting: 0,
             next_sweep: Monotonic::default(),
         }
@@ -149,7 +157,7 @@ impl<R> Intake<R> {
     ///
     /// # Panics
     /// If it is empty, or has more than [`GROUP_PUBLISHES_MAX`] publishes.
-    pub fn add(&mut self, publishes: Vec<Publish>, recipient: R, arrival: Arrival) -> Decision {
+    pub fn add(&mut self, mut publishes: Vec<Publish>, recipient: R, arrival: Arrival) -> Decision {
         let Arrival {
             tenant,
             at,
@@ -162,8 +170,7 @@ impl<R> Intake<R> {
             "a group has {count} publishes"
         );
         self.drop_idle_tenants(at);
-        self.last_group += 1;
-        let number = self.last_group;
+        let key = self.groups.vacant_key() as u64;
         self.waiting += count;
 
         let collector = self
@@ -176,13 +183,14 @@ impl<R> Intake<R> {
         collector.unanswered_groups += 1;
         let is_first = collector.publishes.is_empty();
         let mut has_large = false;
-        for (index, publish) in (0..).zip(publishes) {
+        for (index, publish) in (0..).zip(&publishes) {
             let bytes = publish.batches.bytes().len();
             collector.bytes += bytes;
             has_large |= bytes >= LARGE_PUBLISH_BYTES;
-            let id = RequestId(GROUP_FLAG | number << INDEX_BITS | index);
-            collector.publishes.push((id, publish));
+            let id = RequestId(GROUP_FLAG | key << INDEX_BITS | index);
+            collector.ids.push(id);
         }
+        collector.publishes.append(&mut publishes);
         let limit = if is_contended {
             SHARED_STEP_MAX
         } else {
@@ -194,6 +202,8 @@ impl<R> Intake<R> {
         let decision = if is_due {
             Decision::Handle
         } else if is_first {
+            self.last_window += 1;
+            let number = self.last_window;
             collector.window_number = number;
             collector.window_end = collector.window.open(at);
             Decision::Open(WindowId { tenant, number }, collector.window_end)
@@ -213,7 +223,7 @@ impl<R> Intake<R> {
             missing: count,
             collection_us: window_end.map_or(0, |end| StageTimes::elapsed_us(at, end)),
         };
-        self.groups.insert(number, group);
+        self.groups.insert(group);
         decision
     }
 
@@ -236,21 +246,21 @@ impl<R> Intake<R> {
         tenants.find_map(|(tenant, collector)| (!collector.publishes.is_empty()).then_some(*tenant))
     }
 
-    /// Removes the waiting publishes of a tenant, for [`CoreState::step_all`](crate::core_state::CoreState::step_all).
-    pub fn take(&mut self, tenant: TenantId) -> impl Iterator<Item = Event> {
-        let collector = self.tenants.get_mut(&tenant);
-        let publishes = collector.map(|collector| {
-            self.waiting -= collector.publishes.len();
-            collector.bytes = 0;
-            collector.publishes.drain(..)
-        });
-        publishes
-            .into_iter()
-            .flatten()
-            .map(|(id, publish)| Event::Request {
-                id,
-                request: Request::Publish(publish),
-            })
+    /// Removes the waiting publishes of a tenant, for [`CoreState::step_publishes`](crate::core_state::CoreState::step_publishes).
+    ///
+    /// # Panics
+    /// If the intake has not named that tenant as due or waiting.
+    pub fn take(&mut self, tenant: TenantId) -> Taken<'_> {
+        let collector = self
+            .tenants
+            .get_mut(&tenant)
+            .expect("no publish of the tenant waits");
+        self.waiting -= collector.publishes.len();
+        collector.bytes = 0;
+        Taken {
+            ids: collector.ids.drain(..),
+            publishes: collector.publishes.drain(..),
+        }
     }
 
     /// Whether [`Intake::add`] has assigned this id. The ids of other requests must not have their highest bit set.
@@ -258,33 +268,44 @@ impl<R> Intake<R> {
         id.0 & GROUP_FLAG != 0
     }
 
-    /// Records the response to a publish. Returns the recipient and the results of its group if it was the last.
-    ///
-    /// # Panics
-    /// If the publish does not await a response.
+    /// Like [`Self::on_result`], for the response of [`Effect::Reply`](crate::effect::Effect::Reply).
     pub fn on_response(
         &mut self,
         id: RequestId,
         response: RequestResult,
     ) -> Option<(R, PublishResults)> {
-        let number = (id.0 & !GROUP_FLAG) >> INDEX_BITS;
-        let index = id.0 as usize % GROUP_PUBLISHES_MAX;
-        let group = self
-            .groups
-            .get_mut(&number)
-            .expect("invariant 3: a group was answered twice");
-        group.results[index] = response.map(|response| match response {
-            Response::Published(mut published) => {
-                published.stages.collection_us = group.collection_us;
-                published
-            }
+        let result = response.map(|response| match response {
+            Response::Published(published) => published,
             other => unreachable!("a publish has the response {other:?}"),
         });
+        self.on_result(id, result)
+    }
+
+    /// Records the result of a publish. Returns the recipient and the results of its group if it was the last.
+    ///
+    /// # Panics
+    /// If the publish does not await a result.
+    #[inline]
+    pub fn on_result(
+        &mut self,
+        id: RequestId,
+        result: Result<Published, Rejection>,
+    ) -> Option<(R, PublishResults)> {
+        let key = ((id.0 & !GROUP_FLAG) >> INDEX_BITS) as usize;
+        let group = self
+            .groups
+            .get_mut(key)
+            .expect("invariant 3: a group was answered twice");
+        let slot = &mut group.results[id.0 as usize % GROUP_PUBLISHES_MAX];
+        *slot = result;
+        if let Ok(published) = slot {
+            published.stages.collection_us = group.collection_us;
+        }
         group.missing -= 1;
         if group.missing > 0 {
             return None;
         }
-        let group = self.groups.remove(&number)?;
+        let group = self.groups.remove(key);
         self.tenants.get_mut(&group.tenant)?.unanswered_groups -= 1;
         Some((group.recipient, group.results))
     }
@@ -304,6 +325,7 @@ impl Collector {
     fn new(width_us: u64) -> Self {
         Self {
             publishes: Vec::new(),
+            ids: Vec::new(),
             bytes: 0,
             window: CommitWindow::new(width_us),
             window_number: 0,
@@ -355,11 +377,7 @@ mod tests {
     }
 
     fn take_ids(intake: &mut Intake<&str>, tenant: u32) -> Vec<RequestId> {
-        let ids = intake.take(TenantId(tenant)).map(|event| match event {
-            Event::Request { id, .. } => id,
-            _ => unreachable!(),
-        });
-        ids.collect()
+        intake.take(TenantId(tenant)).ids.collect()
     }
 
     #[test]
@@ -422,8 +440,9 @@ mod tests {
             (7_000, 10, 1_000),
             (7_500, LARGE_PUBLISH_BYTES, 0),
         ] {
+            let key = intake.groups.vacant_key();
             intake.add(publishes(1, value_bytes), "", arrival(1, at_us));
-            assert_eq!(intake.groups[&intake.last_group].collection_us, expected_us);
+            assert_eq!(intake.groups[key].collection_us, expected_us);
         }
     }
 

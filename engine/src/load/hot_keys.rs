@@ -28,8 +28,8 @@ const DECODER_WORK_BYTES: usize = 8_192;
 const BATCH_WORK_BYTES: usize = 1_024;
 const RECORD_WORK_BYTES: usize = 16;
 
-/// One batch is selected per this much load.
-const SAMPLE_INTERVAL: u64 = 16 << 10;
+/// One batch is selected per this much load, which gives the coolest hot key 30 samples in a window.
+const SAMPLE_INTERVAL: u64 = 32 << 10;
 
 /// Decompression stops after about this many bytes, so that a sample does not delay other requests.
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 10;

@@ -129,6 +129,7 @@ impl Replica {
     }
 
     /// Starts a deferred leader, regardless of the core's limit. A rejected first write could be overtaken by a later one.
+    #[inline]
     pub(super) fn start_if_deferred(&mut self, cx: &mut Context) {
         let id = self.partition();
         let leader = self.role.leader_mut();

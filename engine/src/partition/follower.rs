@@ -197,7 +197,7 @@ impl FollowerState {
     /// Processes queued appends until the queue is empty or one has to wait.
     pub(super) fn apply(&mut self, store: &mut Store, reporter: &mut Reporter, cx: &mut Context) {
         let id = store.partition;
-        let mut cached_bytes = 0;
+
         let metadata = store.metadata(cx.env);
         let epoch = self.epoch;
         let lacks_space = store.lacks_space(cx.env);
@@ -288,8 +288,7 @@ impl FollowerState {
                 }
                 (Step::Append(count), _) => {
                     let append_time_ms = message.append_time_ms;
-                    cached_bytes +=
-                        store.append_as_follower(message.take_batches(count), append_time_ms, cx);
+                    store.append_as_follower(message.take_batches(count), append_time_ms, cx);
                     message.steps = 0;
                     self.match_offset = message.preceding.offset;
                     self.queue.push_front(message);
@@ -302,7 +301,6 @@ impl FollowerState {
         // The records may have become durable only after the message that deleted them.
         let deletable = store.committed().min(self.match_offset);
         store.advance_log_start(self.leader_log_start.min(deletable), cx);
-        store.notify_cached(cached_bytes, cx);
     }
 
     /// Finishes a message that is fully applied to the log.

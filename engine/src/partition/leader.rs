@@ -165,9 +165,15 @@ impl LeaderState {
     pub fn end_replicated_to(&self, voters: usize, local_end: Option<Offset>) -> Option<Offset> {
         let matched = self.voting().filter_map(FollowerProgress::match_offset);
         let ends = local_end.into_iter().chain(matched);
-        let is_replicated =
-            |end: &Offset| ends.clone().filter(|other| other >= end).count() >= voters;
-        ends.clone().filter(is_replicated).max()
+        let mut replicated = None;
+        for end in ends.clone() {
+            if Some(end) > replicated
+                && ends.clone().filter(|other| *other >= end).count() >= voters
+            {
+                replicated = Some(end);
+            }
+        }
+        replicated
     }
 
     /// Whether there are other voters. Leases only apply if there are.
@@ -594,6 +600,7 @@ impl Role {
 
     /// Like [`Role::check_lease`], but also requires a recent controller response. Used for
     /// publishes.
+    #[inline]
     pub(super) fn check_control_lease(&self, env: &Environment) -> Result<(), Rejection> {
         self.check_lease(env)?;
         if !env.has_control_lease() && self.leads_other_voters() {

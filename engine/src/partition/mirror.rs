@@ -76,12 +76,22 @@ impl Replica {
     }
 
     /// Enforces the invariants for a publish.
+    #[inline]
     pub(crate) fn check_mirror(&self, batches: &VerifiedBatches) -> Result<(), Rejection> {
         let source = self.publishes.mirror_source();
         let claimed = batches.mirror_source();
         if source.is_none() && claimed.is_none() {
             return Ok(());
         }
+        self.check_mirrored(batches, source, claimed)
+    }
+
+    fn check_mirrored(
+        &self,
+        batches: &VerifiedBatches,
+        source: Option<TopicId>,
+        claimed: Option<TopicId>,
+    ) -> Result<(), Rejection> {
         let first = batches.batches().first().map(|batch| &batch.header);
         if claimed.is_some() {
             let is_next =

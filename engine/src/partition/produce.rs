@@ -162,6 +162,7 @@ impl Publishes {
     }
 
     /// Checks `min.insync.replicas`. Replicas on fenced brokers are not in sync.
+    #[inline]
     pub fn check_min_insync(
         &self,
         store: &Store,
@@ -215,8 +216,8 @@ impl Publishes {
                 if !repeated.is_empty() {
                     batches = batches.without(&repeated)?;
                 }
-                let (first, append_time_ms) = store.append(batches, self.timestamp_type, cx);
-                (first, store.log.end(), append_time_ms)
+                let (offsets, append_time_ms) = store.append(batches, self.timestamp_type, cx);
+                (offsets.start, offsets.end, append_time_ms)
             }
         };
         if original.is_none() {

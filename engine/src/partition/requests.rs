@@ -40,6 +40,7 @@ impl Replica {
     }
 
     /// Checks leadership, the leases and `min.insync.replicas` for a client's publish.
+    #[inline(always)]
     pub(crate) fn check_publish(
         &self,
         publish: &Publish,

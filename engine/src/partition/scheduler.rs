@@ -6,7 +6,7 @@
 use alloc::collections::{BTreeSet, VecDeque};
 use core::cmp::Ordering;
 
-use crate::ids::{Offset, PartitionId};
+use crate::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use crate::invariants::invariant;
 use crate::log::{BatchChunks, FoundRecord, LogError, ReadId};
 use crate::producer::BatchStart;
@@ -17,8 +17,6 @@ use crate::time::Monotonic;
 /// order, within the same step, but the replica may have changed again by then.
 #[derive(Debug)]
 pub(crate) enum PartitionEvent {
-    /// Batches of `bytes` that end at `end` entered the tail cache.
-    Cached { end: Offset, bytes: usize },
     /// The caches should shrink until this many bytes fit in the memory budget.
     MemoryNeeded(usize),
     /// The high watermark may have advanced.
@@ -55,19 +53,30 @@ pub(crate) enum PartitionEvent {
 
 /// A sorted set that is emptied in every step. Most insertions are at its end, where they cost less than in a tree.
 #[derive(Debug, Default)]
-struct WorkSet(VecDeque<PartitionId>);
+struct WorkSet(VecDeque<(u128, u32)>);
 
 impl WorkSet {
+    #[inline]
     fn insert(&mut self, id: PartitionId) {
-        match self.0.back().map(|last| last.cmp(&id)) {
-            None | Some(Ordering::Less) => self.0.push_back(id),
+        // Integers have the same order as the id, and compare faster.
+        let key = (u128::from_be_bytes(id.topic.0), id.partition.0);
+        match self.0.back().map(|last| last.cmp(&key)) {
+            None | Some(Ordering::Less) => self.0.push_back(key),
             Some(Ordering::Equal) => {}
             Some(Ordering::Greater) => {
-                if let Err(index) = self.0.binary_search(&id) {
-                    self.0.insert(index, id);
+                if let Err(index) = self.0.binary_search(&key) {
+                    self.0.insert(index, key);
                 }
             }
         }
+    }
+
+    fn pop_first(&mut self) -> Option<PartitionId> {
+        let (topic, partition) = self.0.pop_front()?;
+        Some(PartitionId {
+            topic: TopicId(topic.to_be_bytes()),
+            partition: PartitionIndex(partition),
+        })
     }
 }
 
@@ -106,7 +115,7 @@ impl Scheduler {
     }
 
     pub fn next_poll(&mut self) -> Option<PartitionId> {
-        self.logs_to_poll.0.pop_front()
+        self.logs_to_poll.pop_first()
     }
 
     pub fn mark_dirty(&mut self, id: PartitionId) {
@@ -114,7 +123,7 @@ impl Scheduler {
     }
 
     pub fn next_dirty(&mut self) -> Option<PartitionId> {
-        self.dirty.0.pop_front()
+        self.dirty.pop_first()
     }
 
     pub(super) fn arm_timer(&mut self, id: PartitionId, due: Monotonic) {

@@ -282,9 +282,14 @@ struct Span {
 
 fn span_of(chunks: &BatchChunks) -> Option<Span> {
     let first = BatchHeader::parse(chunks.first()?).ok()?;
-    let (last, _) = corelog_batch::batches(chunks.last()?.clone())
-        .last()?
-        .ok()?;
+    let mut rest = &chunks.last()?[..];
+    let last = loop {
+        let header = BatchHeader::parse(rest).ok()?;
+        rest = rest.get(header.batch_bytes()..)?;
+        if rest.is_empty() {
+            break header;
+        }
+    };
     Some(Span {
         first: Offset::from_wire(first.base_offset)?,
         first_end: Offset::from_wire(first.next_offset())?,

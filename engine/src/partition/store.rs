@@ -8,6 +8,7 @@ use alloc::boxed::Box;
 use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::Bytes;
 use corelog_batch::{BatchHeader, SlotTable};
@@ -349,13 +350,13 @@ impl Store {
         &mut self.producers
     }
 
-    /// Appends as the leader. Returns the first offset, and the append time if the batches carry it.
+    /// Appends as the leader. Returns the offsets, and the append time if the batches carry it.
     pub(super) fn append(
         &mut self,
         mut batches: VerifiedBatches,
         timestamp_type: TimestampType,
         cx: &mut Context,
-    ) -> (Offset, Option<u64>) {
+    ) -> (Range<Offset>, Option<u64>) {
         let records = batches.record_count();
         let bytes = batches.bytes().len() as u64;
         cx.counters.records_in += records;
@@ -364,13 +365,16 @@ impl Store {
         let meter = &mut self.meter;
         let image = &cx.env.image;
         let topic = self.partition.topic;
-        meter.record(batches.record_count(), batches.bytes().len(), cx.now);
+        meter.record(records, batches.bytes().len(), cx.now);
         let has_user_keys = || image.topic(topic).is_some_and(|topic| !topic.internal);
         meter.sample_keys(&batches, has_user_keys, cx.key_sampling, cx.now);
         let now = cx.env.now;
-        let queue = cx.disk(self.partition);
+        // An earlier append of this step has scheduled the poll.
+        if !self.tail.has_new_bytes() {
+            cx.scheduler.schedule_poll(self.partition);
+        }
         if self.log.epoch() != Some(self.epoch) {
-            self.log.begin_epoch(self.epoch, queue);
+            self.log.begin_epoch(self.epoch, cx.disk_without_poll());
         }
         let append_time_ms = self.log.last_append_ms().max(now.wall.0);
         let uses_append_time =
@@ -405,7 +409,7 @@ impl Store {
         self.note_segment_start(appended.first_offset);
         let mut first = appended.first_offset;
         let mut rest = appended.bytes;
-        let tail_bytes = rest.len();
+
         for batch in appended.batches {
             let end = first.plus(u64::from(batch.header.last_offset_delta.unsigned_abs()) + 1);
             let bytes = rest.split_to(batch.end - batch.start);
@@ -413,12 +417,12 @@ impl Store {
             first = end;
         }
         assert!(
-            first == self.log.end() && rest.is_empty(),
+            first == appended.end_offset && rest.is_empty(),
             "the tail cache does not end at the log end offset"
         );
-        self.notify_cached(tail_bytes, cx);
+
         let append_time_ms = uses_append_time.then_some(append_time_ms);
-        (appended.first_offset, append_time_ms)
+        (appended.first_offset..appended.end_offset, append_time_ms)
     }
 
     /// Tells the summary of the voids if the append at `first` has started a segment.
@@ -429,18 +433,16 @@ impl Store {
         }
     }
 
+    /// The end and the size of the batches that have entered the tail cache since the previous call, if there are any.
+    pub(crate) fn take_cached(&mut self) -> Option<(Offset, usize)> {
+        let bytes = self.tail.take_new_bytes();
+        (bytes > 0).then(|| (self.log.end(), bytes))
+    }
+
     /// Applies the topic's deduplication window.
     pub(super) fn configure_window(&mut self, topic: &Topic) {
         self.deduplication_window_ms = topic.settings.deduplication_window_ms();
         self.slot_table = topic.slot_map.as_ref().map(|map| map.routing().table);
-    }
-
-    /// Announces the batches that were just appended to the tail cache.
-    pub(super) fn notify_cached(&self, bytes: usize, cx: &mut Context) {
-        if bytes > 0 {
-            let end = self.log.end();
-            self.notify(PartitionEvent::Cached { end, bytes }, cx);
-        }
     }
 
     pub(super) fn append_as_follower(
@@ -448,8 +450,7 @@ impl Store {
         batches: impl Iterator<Item = StoredBatch>,
         append_time_ms: u64,
         cx: &mut Context,
-    ) -> usize {
-        let mut tail_bytes = 0;
+    ) {
         let now = cx.env.now;
         cx.scheduler.schedule_poll(self.partition);
         for batch in batches {
@@ -468,7 +469,7 @@ impl Store {
                     self.slot_table.as_deref(),
                 );
             }
-            tail_bytes += batch.bytes.len();
+
             let records = batch.header.record_count.unsigned_abs().into();
             self.meter.record(records, batch.bytes.len(), cx.now);
             let staged =
@@ -477,7 +478,6 @@ impl Store {
             self.note_segment_start(batch.first);
             self.tail.push(batch.first, batch.end, staged, cx.memory);
         }
-        tail_bytes
     }
 
     /// Advances the log start offset to `start`, unless that was already requested. Does nothing if

@@ -164,6 +164,7 @@ impl Partitions {
     }
 
     /// Returns the replica that a request addresses, or the error for the client.
+    #[inline(always)]
     pub fn resolve(
         &mut self,
         id: PartitionId,

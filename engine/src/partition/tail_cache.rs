@@ -30,17 +30,31 @@ struct TailBatch {
 #[derive(Debug, Default)]
 pub(super) struct TailCache {
     batches: VecDeque<TailBatch>,
+    /// The size of the batches that the core's eviction queue does not know yet.
+    new_bytes: usize,
 }
 
 impl TailCache {
     /// Adds the batch that was just appended to the log.
+    #[inline(always)]
     pub fn push(&mut self, first: Offset, end: Offset, bytes: Bytes, memory: &mut Memory) {
         assert!(
             self.batches.back().is_none_or(|last| last.end == first),
             "offset gap in the tail cache"
         );
         memory.charge_tail(bytes.len());
+        self.new_bytes += bytes.len();
         self.batches.push_back(TailBatch { first, end, bytes });
+    }
+
+    /// Whether batches were added since [`Self::take_new_bytes`].
+    pub fn has_new_bytes(&self) -> bool {
+        self.new_bytes > 0
+    }
+
+    /// The size of the batches that were added since the previous call.
+    pub fn take_new_bytes(&mut self) -> usize {
+        core::mem::take(&mut self.new_bytes)
     }
 
     /// Whether the cache starts at or before `offset`.

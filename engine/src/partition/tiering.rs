@@ -193,6 +193,7 @@ impl Replica {
     }
 
     /// Checks that the remote tier permits an append.
+    #[inline(always)]
     pub(super) fn check_remote_tier(&self, env: &Environment) -> Result<(), Rejection> {
         let Some(tiering) = &self.store.tiering else {
             return Ok(());

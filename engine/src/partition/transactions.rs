@@ -103,6 +103,7 @@ impl Replica {
     }
 
     /// Checks that the publish does not leave records without a marker.
+    #[inline]
     pub(crate) fn check_transaction(&self, publish: &Publish) -> Result<(), Rejection> {
         let Some(start) = publish.batches.start() else {
             return Ok(());

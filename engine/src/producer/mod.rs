@@ -153,6 +153,7 @@ pub struct ProducerTable {
 ///
 /// Batch validation has already rejected a producer id with a negative epoch or one above
 /// [`ProducerEpoch::MAX`].
+#[inline]
 pub fn batch_producer(header: &BatchHeader) -> Option<Producer> {
     if header.attributes.is_control() {
         return None;
@@ -165,6 +166,7 @@ pub fn batch_producer(header: &BatchHeader) -> Option<Producer> {
     })
 }
 
+#[inline]
 fn sequence_range(header: &BatchHeader) -> (Sequence, Sequence) {
     let first = Sequence(u32::try_from(header.base_sequence).unwrap_or(0));
     let span = u32::try_from(header.last_offset_delta).unwrap_or(0);
@@ -293,8 +295,10 @@ impl ProducerTable {
         });
         state.appended_ms = appended_ms;
         self.recency.insert(producer.id, state);
-        self.added += self.producers.len() - count;
-        self.trim();
+        if self.producers.len() > count {
+            self.added += 1;
+            self.trim();
+        }
     }
 
     /// Like [`ProducerTable::record`], for a batch that is already in the log (invariant 5).
@@ -423,6 +427,7 @@ impl ProducerTable {
     }
 
     /// Whether the table contains `producer`.
+    #[inline]
     pub fn contains(&self, producer: ProducerId) -> bool {
         self.producers.contains_key(&producer)
     }

@@ -57,6 +57,7 @@ impl AppendOrder {
     }
 
     /// Adds a key that is not in the set. Takes constant time only if it is the largest.
+    #[inline(always)]
     pub fn insert(&mut self, key: LastAppend) {
         let entry = Entry {
             key,
@@ -80,20 +81,26 @@ impl AppendOrder {
     }
 
     pub fn remove(&mut self, key: LastAppend) {
-        let Some(index) = self
-            .search(key)
-            .ok()
-            .filter(|index| !self.entries[*index].is_removed)
-        else {
-            return;
-        };
-        self.entries[index].is_removed = true;
-        self.removed += 1;
-        while self
+        // Producers that take turns are found at the front.
+        if self
             .entries
-            .pop_front_if(|entry| entry.is_removed)
-            .is_some()
-            || self.entries.pop_back_if(|entry| entry.is_removed).is_some()
+            .pop_front_if(|entry| entry.key == key)
+            .is_none()
+        {
+            match self.search(key) {
+                Ok(index) if !self.entries[index].is_removed => {
+                    self.entries[index].is_removed = true
+                }
+                _ => return,
+            }
+            self.removed += 1;
+        }
+        while self.removed > 0
+            && (self
+                .entries
+                .pop_front_if(|entry| entry.is_removed)
+                .is_some()
+                || self.entries.pop_back_if(|entry| entry.is_removed).is_some())
         {
             self.removed -= 1;
         }
@@ -107,10 +114,6 @@ impl AppendOrder {
     }
 
     fn search(&self, key: LastAppend) -> Result<usize, usize> {
-        // Producers that take turns are found at the front.
-        if self.first() == Some(key) {
-            return Ok(0);
-        }
         self.entries.binary_search_by(|entry| entry.key.cmp(&key))
     }
 

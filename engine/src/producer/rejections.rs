@@ -62,6 +62,7 @@ pub struct BatchStart {
 
 impl BatchStart {
     /// Returns `None` for a batch without a producer id.
+    #[inline]
     pub fn from_header(header: &BatchHeader) -> Option<Self> {
         let producer = batch_producer(header)?;
         let (sequence, _) = sequence_range(header);
@@ -239,6 +240,7 @@ pub struct Submission {
 
 impl Submission {
     /// Whether the batch has a producer id.
+    #[inline]
     pub fn is_idempotent(&self) -> bool {
         self.start.is_some()
     }

@@ -157,10 +157,14 @@ impl TransactionTable {
     }
 
     /// Applies the batch at `offset`.
+    #[inline]
     pub fn record(&mut self, header: &BatchHeader, batch: &[u8], offset: Offset) {
-        if !Self::is_affected_by(header) {
-            return;
+        if Self::is_affected_by(header) {
+            self.apply(header, batch, offset);
         }
+    }
+
+    fn apply(&mut self, header: &BatchHeader, batch: &[u8], offset: Offset) {
         let offsets = offset..offset.plus(u64::from(header.last_offset_delta.unsigned_abs()) + 1);
         if has_transactional_records(header) {
             if let Some(Producer { id, epoch }) = batch_producer(header) {

@@ -1,20 +1,17 @@
 //! Produce requests and responses.
 
-use bytes::Bytes;
 use corelog_engine::batch_validation::{InvalidRecords, PublishRejection};
 use corelog_engine::limits::TOPIC_NAME_BYTES_MAX;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::Published;
 use corelog_engine::transaction::TransactionRef;
 use corelog_wire::{
-    ApiKey, BatchIndexAndErrorMessage, DecodeError, DecodeLimits, ErrorCode, LeaderIdAndEpoch,
-    PartitionProduceResponse, ProduceResponse, ProduceView, TopicProduceResponse, WireString,
+    ApiKey, BatchIndexAndErrorMessage, EncodeError, EncodedBytes, ErrorCode, LeaderIdAndEpoch,
+    NodeEndpoint, PartitionProduceResponse, ProduceWriter, WireString,
 };
 
 use super::{Node, TopicKey, error_code};
 
-/// First version that identifies topics by id.
-const TOPIC_IDS_MIN_VERSION: i16 = 13;
 /// First version whose batches may be compressed with zstd (KIP-110).
 const ZSTD_MIN_VERSION: i16 = 7;
 /// Position of the magic byte in a record batch or a legacy message set.
@@ -31,103 +28,17 @@ const WEAK_ACKS_TIMEOUT_MS_MIN: u64 = 30_000;
 /// would otherwise be repeated for each of its partitions.
 const NAMED_ERRORS_MAX: usize = 64;
 
-/// A decoded Produce request. Only the records reference the request frame, so the records of a
-/// single-partition request own the buffer exclusively and the log can assign offsets in place.
-#[derive(Debug)]
-pub struct ProducePlan {
-    /// -1, 0 or 1 in a valid request.
-    pub acks: i16,
-    /// The effective request timeout, in milliseconds.
-    pub timeout_ms: u64,
-    /// The transaction of the request's transactional batches.
-    pub transaction: Option<TransactionRef>,
-    /// The topics, in order.
-    pub topics: Vec<TopicKey>,
-    /// The partitions, in order.
-    pub partitions: Vec<PlannedPartition>,
-}
-
-/// The batches for one partition.
-#[derive(Debug)]
-pub struct PlannedPartition {
-    /// The topic's index in [`ProducePlan::topics`].
-    pub topic: usize,
-    /// The partition number.
-    pub index: i32,
-    /// The record batches to append.
-    pub records: Bytes,
-}
-
-impl ProducePlan {
-    /// Decodes a request body.
-    ///
-    /// # Errors
-    /// [`DecodeError`] if the body is malformed.
-    pub fn decode(body: Bytes, version: i16) -> Result<Self, DecodeError> {
-        Ok(Self::decode_within(body, version, DecodeLimits::REQUEST)?.0)
-    }
-
-    /// Decodes a body that has not been measured. Returns `None` if it has more than `entries_max` entries, or if a
-    /// measurement could reject it.
-    pub fn decode_small(body: Bytes, version: i16, entries_max: usize) -> Option<Self> {
-        let limits = DecodeLimits {
-            elements_total_max: entries_max,
-            ..DecodeLimits::REQUEST
-        };
-        let (plan, string_bytes_max) = Self::decode_within(body, version, limits).ok()?;
-        (string_bytes_max <= corelog_wire::NAME_BYTES_MAX).then_some(plan)
-    }
-
-    /// Also returns the length of the longest string.
-    fn decode_within(
-        body: Bytes,
-        version: i16,
-        limits: DecodeLimits,
-    ) -> Result<(Self, usize), DecodeError> {
-        let mut topics = Vec::with_capacity(1);
-        let mut partitions = Vec::new();
-        let uses_topic_ids = version >= TOPIC_IDS_MIN_VERSION;
-        let request = ProduceView::decode(body, version, limits, |partition| {
-            let is_same = |last| matches_topic(last, &partition, uses_topic_ids);
-            if !topics.last().is_some_and(is_same) {
-                if topics.is_empty() {
-                    partitions = Vec::with_capacity(1 + partition.following);
-                }
-                let (name, id) = (partition.topic_name, partition.topic_id);
-                topics.push(TopicKey::new(name, id, uses_topic_ids));
-            }
-            partitions.push(PlannedPartition {
-                topic: topics.len() - 1,
-                index: partition.index,
-                records: partition.records,
-            });
-        })?;
-        let plan = Self {
-            acks: request.acks,
-            timeout_ms: effective_timeout_ms(request.acks, request.timeout_ms),
-            transaction: request.transactional_id.map(|id| TransactionRef {
-                id: id.to_string(),
-                protocol: super::transactions::protocol(ApiKey::Produce, version),
-            }),
-            topics,
-            partitions,
-        };
-        Ok((plan, request.string_bytes_max))
+/// The transaction of a request's transactional batches.
+pub fn transaction(id: &WireString, version: i16) -> TransactionRef {
+    TransactionRef {
+        id: id.to_string(),
+        protocol: super::transactions::protocol(ApiKey::Produce, version),
     }
 }
 
-fn matches_topic(
-    key: &TopicKey,
-    partition: &corelog_wire::ProducePartition<'_>,
-    uses_topic_ids: bool,
-) -> bool {
-    match key {
-        TopicKey::Name(name) => !uses_topic_ids && name == partition.topic_name,
-        TopicKey::Id(id) => uses_topic_ids && *id.bytes() == partition.topic_id.0,
-    }
-}
-
-fn effective_timeout_ms(acks: i16, timeout_ms: i32) -> u64 {
+/// How long a request waits for its batches, in milliseconds.
+#[inline]
+pub fn effective_timeout_ms(acks: i16, timeout_ms: i32) -> u64 {
     let requested_ms = u64::try_from(timeout_ms).unwrap_or(0);
     if acks == -1 && requested_ms > 0 {
         requested_ms
@@ -156,7 +67,7 @@ pub fn check_records(records: &[u8], version: i16) -> Result<(), Rejection> {
 }
 
 /// Builds the result for a partition that stored the batch.
-#[inline]
+#[inline(always)]
 pub fn partition_success(index: i32, published: &Published) -> PartitionProduceResponse {
     let append_time_ms = published.append_time_ms.map(i64::try_from);
     let repeated = published
@@ -219,46 +130,42 @@ fn produce_error_code(rejection: Rejection) -> ErrorCode {
     }
 }
 
-/// Builds a Produce response from the results of its partitions.
+/// Encodes a Produce response from the results of its partitions.
 #[derive(Debug)]
-pub struct ResponseBuilder<'a> {
-    topics: &'a [TopicKey],
-    response: ProduceResponse,
+pub struct ResponseBuilder {
+    writer: ProduceWriter,
+    endpoints: Vec<NodeEndpoint>,
     named_errors: usize,
 }
 
-impl<'a> ResponseBuilder<'a> {
-    /// Starts the response to a plan with these topics and this many partitions.
-    pub fn new(topics: &'a [TopicKey], partitions: usize) -> Self {
-        let topic_response = |key: &TopicKey| TopicProduceResponse {
-            name: key.name(),
-            topic_id: key.id(),
-            // Most requests have one topic.
-            partition_responses: Vec::with_capacity(partitions / topics.len()),
-        };
-        let response = ProduceResponse {
-            responses: topics.iter().map(topic_response).collect(),
-            ..ProduceResponse::default()
-        };
+impl ResponseBuilder {
+    /// Starts a response with this many topics.
+    #[inline]
+    pub fn new(correlation_id: i32, version: i16, topics: usize) -> Self {
         Self {
-            topics,
-            response,
+            writer: ProduceWriter::new(correlation_id, version, topics),
+            endpoints: Vec::new(),
             named_errors: 0,
         }
     }
 
-    /// Adds the next partition of the topic with this index, which has stored its batch.
+    /// Starts the next topic, of which this many partitions must follow.
     #[inline]
-    pub fn add(&mut self, topic: usize, partition: PartitionProduceResponse) {
-        let partitions = &mut self.response.responses[topic].partition_responses;
-        partitions.push(partition);
+    pub fn start_topic(&mut self, topic: &TopicKey, partitions: usize) {
+        self.writer.start_topic(topic.into(), partitions);
+    }
+
+    /// Adds the next partition, which has stored its batch.
+    #[inline]
+    pub fn add(&mut self, partition: &PartitionProduceResponse) {
+        self.writer.add(partition);
     }
 
     /// Like [`Self::add`], for an error. The first messages get their topic and partition as a prefix. `leader` is the
     /// current leader and its epoch, if the client must be redirected (KIP-951).
     pub fn add_error(
         &mut self,
-        topic: usize,
+        topic: &TopicKey,
         mut partition: PartitionProduceResponse,
         leader: Option<(Node, i32)>,
     ) {
@@ -267,14 +174,14 @@ impl<'a> ResponseBuilder<'a> {
                 leader_id: node.id,
                 leader_epoch,
             };
-            super::fetch::add_endpoint(&mut self.response.node_endpoints, node);
+            super::fetch::add_endpoint(&mut self.endpoints, node);
         }
         if let Some(message) = &mut partition.error_message
             && self.named_errors < NAMED_ERRORS_MAX
         {
             self.named_errors += 1;
             let index = partition.index;
-            *message = WireString::from(match &self.topics[topic] {
+            *message = WireString::from(match topic {
                 // The name comes from the request and is not validated, so it is truncated.
                 TopicKey::Name(name) => format!(
                     "{:.TOPIC_NAME_BYTES_MAX$}/{index}: {message}",
@@ -283,11 +190,15 @@ impl<'a> ResponseBuilder<'a> {
                 TopicKey::Id(id) => format!("{id}/{index}: {message}"),
             });
         }
-        self.add(topic, partition);
+        self.add(&partition);
     }
 
-    /// The response so far.
-    pub fn response(&self) -> &ProduceResponse {
-        &self.response
+    /// Returns the frame.
+    ///
+    /// # Errors
+    /// If a message is too long for the protocol.
+    #[inline]
+    pub fn finish(self, throttle_time_ms: i32) -> Result<EncodedBytes, EncodeError> {
+        self.writer.finish(throttle_time_ms, &self.endpoints)
     }
 }

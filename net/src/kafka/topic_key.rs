@@ -2,7 +2,7 @@
 
 use corelog_engine::catalog::TopicRef;
 use corelog_engine::ids::TopicId;
-use corelog_wire::{Uuid, WireString};
+use corelog_wire::{ProduceTopic, Uuid, WireString};
 
 /// A topic reference in a request. Older versions use the name, and newer versions use the id
 /// (KIP-516).
@@ -48,6 +48,25 @@ impl<'a> From<&'a TopicKey> for TopicRef<'a> {
         match key {
             TopicKey::Name(name) => Self::Name(name),
             TopicKey::Id(id) => Self::Id(*id),
+        }
+    }
+}
+
+impl From<ProduceTopic<'_>> for TopicKey {
+    fn from(topic: ProduceTopic<'_>) -> Self {
+        match topic {
+            ProduceTopic::Name(name) => Self::Name((*String::from_utf8_lossy(name)).into()),
+            ProduceTopic::Id(id) => Self::Id(TopicId(id.0)),
+        }
+    }
+}
+
+impl<'a> From<&'a TopicKey> for ProduceTopic<'a> {
+    #[inline]
+    fn from(key: &'a TopicKey) -> Self {
+        match key {
+            TopicKey::Name(name) => Self::Name(name.as_bytes()),
+            TopicKey::Id(id) => Self::Id(Uuid(*id.bytes())),
         }
     }
 }

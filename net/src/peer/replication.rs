@@ -44,16 +44,19 @@ const _: () = {
 /// The headers of many frames share a buffer of this size.
 const HEADERS_BUFFER_BYTES: usize = 4 << 10;
 
-/// A topic id and a partition number.
-type WirePartitionId = ([u8; 16], u32);
+/// A topic id and a partition number. Ids are little-endian integers, because rkyv converts an array one byte at a time.
+type WirePartitionId = (u128, u32);
 
 fn partition_to_wire(partition: PartitionId) -> WirePartitionId {
-    (partition.topic.0, partition.partition.0)
+    (
+        u128::from_le_bytes(partition.topic.0),
+        partition.partition.0,
+    )
 }
 
 fn partition_from_wire((topic, index): WirePartitionId) -> PartitionId {
     PartitionId {
-        topic: TopicId(topic),
+        topic: TopicId(topic.to_le_bytes()),
         partition: PartitionIndex(index),
     }
 }
@@ -61,8 +64,8 @@ fn partition_from_wire((topic, index): WirePartitionId) -> PartitionId {
 #[derive(Archive, Serialize, Deserialize)]
 struct Header {
     partition: WirePartitionId,
-    from: [u8; 16],
-    to: [u8; 16],
+    from: u128,
+    to: u128,
     body: WireBody,
 }
 
@@ -212,8 +215,8 @@ impl Frames {
         let (body, payload) = split_body(message.body);
         let header = Header {
             partition: partition_to_wire(message.partition),
-            from: message.from.0,
-            to: message.to.0,
+            from: u128::from_le_bytes(message.from.0),
+            to: u128::from_le_bytes(message.to.0),
             body,
         };
         self.header.clear();
@@ -353,12 +356,13 @@ pub fn decode(mut frame: Bytes) -> Result<PeerMessage, CodecError> {
             "header length exceeds the frame length or the header size limit",
         ));
     }
-    let header = frame.split_to(header_bytes);
-    let header = rkyv::from_bytes::<Header, Error>(&header).map_err(CodecError::new)?;
+    let header =
+        rkyv::from_bytes::<Header, Error>(&frame[..header_bytes]).map_err(CodecError::new)?;
+    frame.advance(header_bytes);
     Ok(PeerMessage {
         partition: partition_from_wire(header.partition),
-        from: LogId(header.from),
-        to: LogId(header.to),
+        from: LogId(header.from.to_le_bytes()),
+        to: LogId(header.to.to_le_bytes()),
         body: assemble_body(header.body, frame),
     })
 }

@@ -45,6 +45,7 @@ impl std::error::Error for FrameError {}
 ///
 /// # Errors
 /// Fails if the length is negative or exceeds `frame_bytes_max`.
+#[inline]
 pub fn frame_length(
     prefix: [u8; FRAME_LENGTH_BYTES],
     frame_bytes_max: usize,
@@ -143,6 +144,7 @@ impl RequestHeader {
     ///
     /// # Errors
     /// See [`HeaderError`].
+    #[inline]
     pub fn decode(reader: &mut Reader) -> Result<Self, HeaderError> {
         let api_key = reader.read_i16()?;
         let version = reader.read_i16()?;
@@ -189,6 +191,7 @@ impl RequestHeader {
 ///
 /// # Errors
 /// See [`HeaderError`].
+#[inline]
 pub fn decode_request_header(
     frame: Bytes,
     limits: DecodeLimits,
@@ -266,6 +269,7 @@ pub fn encode_any_response(
 }
 
 /// Writes the header of a response.
+#[inline]
 pub fn write_response_header(writer: &mut Writer, correlation_id: i32, api: ApiKey, version: i16) {
     writer.write_i32(correlation_id);
     if api.response_header_version(version) >= 1 {

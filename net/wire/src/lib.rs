@@ -39,4 +39,4 @@ pub use error_code::ErrorCode;
 pub use limits::{DecodeLimits, NAME_BYTES_MAX, STRING_BYTES_MAX};
 pub use messages::*;
 pub use primitives::{EncodedBytes, Encoding, Reader, Records, Uuid, Value, WireString, Writer};
-pub use produce_view::{ProducePartition, ProduceView};
+pub use produce_view::{ProduceTopic, ProduceView, ProduceWriter};

@@ -143,7 +143,10 @@ fn produce_view_does_not_allocate() {
     let _shared = body.clone();
     let allocated = allocated_bytes(|| {
         let mut partitions = 0;
-        ProduceView::decode(body, 9, DecodeLimits::REQUEST, |_| partitions += 1).unwrap();
+        let mut view = ProduceView::new(body, 9, usize::MAX).unwrap();
+        while view.next_topic().is_some() {
+            partitions += std::iter::from_fn(|| view.next_partition()).count();
+        }
         assert_eq!(partitions, 16);
     });
     assert_eq!(allocated, 0);

@@ -7,8 +7,8 @@
 #![cfg_attr(test, allow(clippy::unwrap_used, clippy::panic))]
 
 use corelog_shard::{
-    connection_limit, counters, forwarding, latency, links, log_limiter, mesh, password_hashing,
-    quotas, randomness, reservation, semaphore, shard, stop_signal, tls,
+    connection_limit, counters, forwarding, latency, links, log_limiter, memo, mesh,
+    password_hashing, quotas, randomness, reservation, semaphore, shard, stop_signal, tls,
 };
 
 // What all subjects use.

@@ -22,6 +22,7 @@ use corelog_wire::{
 };
 
 use crate::kafka::call::Call;
+use crate::produce::service::ProduceTarget;
 use crate::service::{Routing, Service};
 
 /// Largest encoded slot map, in bytes. A map at the limits of its table and its cutovers is smaller.
@@ -201,25 +202,27 @@ pub(crate) async fn append(call: &Call, request: AppendMirrorRequest) -> AppendM
         consume_budget().await;
         let pending = async {
             let produce = admitted.as_mut().map_err(|rejection| *rejection)?;
-            let target = produce.mirror_target(
+            let target = ProduceTarget::for_mirror(
+                &call.service,
                 &append.topic,
-                append.partition,
                 TopicId(append.source_id.0),
             )?;
+            let partition = target.partition(append.partition)?;
             produce
-                .submit(&target, append.records.to_bytes(), false)
+                .submit(&target, partition, append.records.to_bytes(), false)
                 .await
         };
         submitted.push(pending.await);
     }
     if let Ok(produce) = &mut admitted {
         produce.dispatch().await;
+        produce.until_answered().await;
     }
     let mut response = AppendMirrorResponse::default();
     for pending in submitted {
         consume_budget().await;
-        let outcome: Result<_, PublishRejection> = match (pending, &mut admitted) {
-            (Ok(pending), Ok(produce)) => produce.result(pending).await,
+        let outcome: Result<_, PublishRejection> = match (pending, &admitted) {
+            (Ok(pending), Ok(produce)) => produce.result(pending).map_err(Into::into),
             (Err(error), _) => Err(error),
             (_, Err(rejection)) => Err((*rejection).into()),
         };

@@ -16,6 +16,8 @@ static SLEEP_ORIGIN_NS: OnceLock<i128> = OnceLock::new();
 thread_local! {
     /// Set on the threads of cores.
     static CLUSTER_TIME: Cell<Option<ClusterTime>> = const { Cell::new(None) };
+    /// When the scheduler began to poll the running task, unless it is a background task.
+    pub(super) static POLL_START_NS: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
 /// Monotonic time in microseconds, comparable across all threads of a broker.
@@ -23,9 +25,19 @@ pub fn monotonic() -> Monotonic {
     Monotonic((monotonic_ns() / 1_000).saturating_add(skipped_us()))
 }
 
+/// Like [`monotonic`], but does not read the clock in a task. The result is then the time at which the task last resumed, which
+/// is at most one time slice ago.
+#[inline]
+pub fn resumed_at() -> Monotonic {
+    match POLL_START_NS.get() {
+        Some(start_ns) => Monotonic((start_ns / 1_000).saturating_add(skipped_us())),
+        None => monotonic(),
+    }
+}
+
 /// Monotonic time in nanoseconds, for measuring work. It excludes the time that a test has skipped.
 pub(super) fn monotonic_ns() -> u64 {
-    // A request reads the clock about ten times, and the arithmetic of `Instant` takes longer than the reading.
+    // The arithmetic of `Instant` takes longer than the reading.
     let origin_ns = *ORIGIN_NS.get_or_init(|| read_ns(libc::CLOCK_MONOTONIC));
     read_ns(libc::CLOCK_MONOTONIC).saturating_sub(origin_ns)
 }

@@ -14,6 +14,7 @@ use crate::reactor::Reactor;
 use crate::tasks::{self, Metadata, Priority};
 use crate::timers::Sleep;
 use crate::{blocking_pool, ring, running_task, test_clock};
+use pin_project_lite::pin_project;
 
 pub use crate::blocking_pool::blocking;
 pub use crate::reactor::CoreOptions;
@@ -137,6 +138,7 @@ impl<T> Future for Task<T> {
 ///
 /// # Panics
 /// If this thread is not a core.
+#[inline(always)]
 pub fn spawn_local<T: 'static>(future: impl Future<Output = T> + 'static) -> Task<T> {
     let task = tasks::spawn(Priority::Foreground, future);
     Task { task }
@@ -160,14 +162,47 @@ pub async fn sleep(duration: Duration) {
 /// Returns the output of `future`, or drops it and returns `None` after `duration`.
 ///
 /// I/O that completed before the deadline takes precedence, even if the core was stalled past it.
-pub async fn timeout<T>(duration: Duration, future: impl Future<Output = T>) -> Option<T> {
-    let timed_out = async {
-        sleep(duration).await;
-        // At the end of a time slice, `future` may have yielded instead of taking I/O that has completed.
-        if running_task::is_yield_due() {
-            tasks::yield_now().await;
+#[inline(always)]
+pub fn timeout<F: Future>(duration: Duration, future: F) -> Timeout<F> {
+    Timeout {
+        future,
+        duration,
+        timer: None,
+        has_expired: false,
+    }
+}
+
+pin_project! {
+    /// The future of [`timeout`]. Its timer starts when the inner future first waits.
+    #[must_use = "the future does nothing unless it is awaited"]
+    pub struct Timeout<F> {
+        #[pin]
+        future: F,
+        duration: Duration,
+        timer: Option<Sleep>,
+        has_expired: bool,
+    }
+}
+
+impl<F: Future> Future for Timeout<F> {
+    type Output = Option<F::Output>;
+
+    #[inline]
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let this = self.project();
+        if let Poll::Ready(output) = this.future.poll(context) {
+            return Poll::Ready(Some(output));
         }
-        None
-    };
-    futures_lite::future::or(async { Some(future.await) }, timed_out).await
+        if !*this.has_expired {
+            let timer = this.timer.get_or_insert_with(|| Sleep::new(*this.duration));
+            std::task::ready!(Pin::new(timer).poll(context));
+            *this.has_expired = true;
+            // At the end of a time slice, the inner future may have yielded instead of taking I/O that has completed.
+            if running_task::has_slice_ended() {
+                context.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+        }
+        Poll::Ready(None)
+    }
 }

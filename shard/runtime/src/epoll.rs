@@ -6,7 +6,7 @@
 //!    reused descriptor.
 
 use std::collections::VecDeque;
-use std::collections::hash_map::{Entry, HashMap};
+
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::rc::Rc;
@@ -21,20 +21,22 @@ use socket2::Socket;
 /// Events fetched by one system call.
 const EVENTS_PER_CALL: usize = 256;
 
-/// An epoll instance. The operation table of the core bounds its collections.
+/// An epoll instance. The process's descriptors and the operation table of the core bound its collections.
 pub(super) struct Epoll {
     descriptor: OwnedFd,
-    /// Fixed seeds are safe because the kernel chooses the keys.
-    sockets: HashMap<RawFd, Registration, ahash::RandomState>,
-    /// The emptied lists of waiters.
-    spare: Vec<Vec<(u64, EventFlags)>>,
+    /// By descriptor, for which the kernel chooses the lowest free number.
+    sockets: Vec<Registration>,
+    /// The number of sockets that have waiters.
+    armed: usize,
     events: Vec<Event>,
     completions: VecDeque<(u64, i32)>,
 }
 
 /// epoll accepts one registration per socket, so a reader and a writer share it.
+#[derive(Default)]
 struct Registration {
-    socket: Rc<Socket>,
+    /// `None` without waiters.
+    socket: Option<Rc<Socket>>,
     waiters: Vec<(u64, EventFlags)>,
 }
 
@@ -42,8 +44,8 @@ impl Epoll {
     pub(super) fn new() -> io::Result<Self> {
         Ok(Self {
             descriptor: epoll::create(CreateFlags::CLOEXEC)?,
-            sockets: HashMap::with_hasher(ahash::RandomState::with_seeds(1, 2, 3, 4)),
-            spare: Vec::new(),
+            sockets: Vec::new(),
+            armed: 0,
             events: Vec::with_capacity(EVENTS_PER_CALL),
             completions: VecDeque::new(),
         })
@@ -51,29 +53,34 @@ impl Epoll {
 
     /// The descriptor that becomes readable when [`Self::collect`] has events to fetch; `None` without waiters.
     pub(super) fn active_descriptor(&self) -> Option<RawFd> {
-        (!self.sockets.is_empty()).then(|| self.descriptor.as_raw_fd())
+        (self.armed > 0).then(|| self.descriptor.as_raw_fd())
     }
 
     /// Starts a wait for `POLLIN`, `POLLOUT` or `POLLRDHUP`, identified by `token`.
     pub(super) fn register(&mut self, token: u64, socket: &Rc<Socket>, events: libc::c_short) {
-        let mut entry = match self.sockets.entry(socket.as_raw_fd()) {
-            Entry::Occupied(entry) => entry,
-            vacant => vacant.insert_entry(Registration {
-                socket: Rc::clone(socket),
-                waiters: self.spare.pop().unwrap_or_default(),
-            }),
-        };
-        let interest = EventFlags::from_bits_retain(events as u32);
-        entry.get_mut().waiters.push((token, interest));
-        if !entry.get().arm(&self.descriptor, &mut self.completions) {
-            entry.remove();
+        let index = socket.as_raw_fd() as usize;
+        if index >= self.sockets.len() {
+            self.sockets.resize_with(index + 1, Registration::default);
         }
+        let registration = &mut self.sockets[index];
+        if registration.socket.is_none() {
+            registration.socket = Some(Rc::clone(socket));
+            self.armed += 1;
+        }
+        registration
+            .waiters
+            .push((token, EventFlags::from_bits_retain(events as u32)));
+        self.arm(index);
     }
 
     /// Completes a wait with `ECANCELED`. Does nothing if the wait is not pending here.
     pub(super) fn cancel(&mut self, token: u64, socket: &Socket) {
         let descriptor = socket.as_raw_fd();
-        if self.sockets.contains_key(&descriptor) {
+        if self
+            .sockets
+            .get(descriptor as usize)
+            .is_some_and(|registration| registration.socket.is_some())
+        {
             // Cannot fail for a registered socket. Any other waiter is registered again below.
             let _ = epoll::delete(&self.descriptor, socket);
             self.complete(descriptor, -libc::ECANCELED, |waiter, _| waiter == token);
@@ -134,41 +141,42 @@ impl Epoll {
         result: i32,
         selects: impl Fn(u64, EventFlags) -> bool,
     ) {
-        let Some(mut registration) = self.sockets.remove(&descriptor) else {
-            unreachable!("invariant 2: socket {descriptor} has no waiter")
-        };
-        let selected = registration
-            .waiters
-            .extract_if(.., |(token, interest)| selects(*token, *interest));
-        self.completions
-            .extend(selected.map(|(token, _)| (token, result)));
-        if registration.waiters.is_empty() {
-            if self.spare.len() < EVENTS_PER_CALL {
-                self.spare.push(registration.waiters);
+        let index = descriptor as usize;
+        self.sockets[index].waiters.retain(|&(token, interest)| {
+            let is_selected = selects(token, interest);
+            if is_selected {
+                self.completions.push_back((token, result));
             }
-        } else if registration.arm(&self.descriptor, &mut self.completions) {
-            self.sockets.insert(descriptor, registration);
-        }
+            !is_selected
+        });
+        self.arm(index);
     }
-}
 
-impl Registration {
-    /// Returns whether the socket is armed. Otherwise its waiters are completed with the error.
-    fn arm(&self, epoll: &OwnedFd, completions: &mut VecDeque<(u64, i32)>) -> bool {
-        let socket = &*self.socket;
-        let waiters = self.waiters.iter();
-        let flags = waiters
-            .clone()
-            .fold(EventFlags::ONESHOT, |all, (_, interest)| all | *interest);
-        let data = EventData::new_u64(socket.as_raw_fd() as u64);
-        // A socket stays in the kernel's set, disarmed, between waits.
-        let armed = match epoll::modify(epoll, socket, data, flags) {
-            Err(Errno::NOENT) => epoll::add(epoll, socket, data, flags),
-            result => result,
+    /// Arms a socket for its waiters, or releases it if it has none. If that fails, they are completed with the error.
+    #[inline(always)]
+    fn arm(&mut self, index: usize) {
+        let Registration { socket, waiters } = &mut self.sockets[index];
+        let Some(open) = socket.as_deref() else {
+            unreachable!("invariant 2: socket {index} has no waiter")
         };
-        if let Err(error) = armed {
-            completions.extend(waiters.map(|(token, _)| (*token, -error.raw_os_error())));
+        if !waiters.is_empty() {
+            let flags = waiters
+                .iter()
+                .fold(EventFlags::ONESHOT, |all, (_, interest)| all | *interest);
+            let data = EventData::new_u64(index as u64);
+            // A socket stays in the kernel's set, disarmed, between waits.
+            let armed = match epoll::modify(&self.descriptor, open, data, flags) {
+                Err(Errno::NOENT) => epoll::add(&self.descriptor, open, data, flags),
+                result => result,
+            };
+            let Err(error) = armed else { return };
+            self.completions.extend(
+                waiters
+                    .drain(..)
+                    .map(|(token, _)| (token, -error.raw_os_error())),
+            );
         }
-        armed.is_ok()
+        *socket = None;
+        self.armed -= 1;
     }
 }

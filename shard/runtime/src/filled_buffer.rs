@@ -76,12 +76,16 @@ impl FilledBuffer {
     /// # Panics
     /// If that is empty, or if more than [`crate::buffer::BUFFER_BYTES_MAX`] must be copied.
     pub fn gather(parts: Vec<Bytes>) -> Self {
-        let in_place = find_aligned(&parts);
+        let length: usize = parts.iter().map(Bytes::len).sum();
+        let in_place = if length < IN_PLACE_BYTES_MIN {
+            Vec::new()
+        } else {
+            find_aligned(&parts)
+        };
         let in_place_bytes: usize = in_place.iter().map(|range| range.positions.len()).sum();
         if in_place_bytes < IN_PLACE_BYTES_MIN {
             return DirectBuffer::from_parts(&parts).into();
         }
-        let length: usize = parts.iter().map(Bytes::len).sum();
         let bytes = length.next_multiple_of(BLOCK_BYTES);
         let copied =
             (in_place_bytes < bytes).then(|| copy_rest(&parts, &in_place, bytes - in_place_bytes));

@@ -74,6 +74,7 @@ pub use reclaimer::Reclaimer;
 pub use ring::{active_backend, isolate_drives};
 pub use socket::SegmentCounters;
 pub use stream::Stream;
+pub use tasks::Yield;
 pub use tcp::{Accepted, BoundAddress, Connector, Listener, SocketOptions};
 pub use timers::Sleep;
 pub use tls::advance_handshake;

@@ -9,6 +9,9 @@ use crate::clock;
 /// The number of request entries after which [`crate::tenants::consume_budget`] yields.
 pub const ENTRIES_PER_POLL: usize = 256;
 
+/// Without contention, a time slice is long enough for this many steps of a task, such as reads, which then need not read the clock.
+const UNTIMED_CHECKS: u32 = 4;
+
 thread_local! {
     /// The owner of the running task.
     static OWNER: Cell<Share> = const { Cell::new(Share::SYSTEM) };
@@ -18,6 +21,8 @@ thread_local! {
     static SLICE: Cell<Option<TimeSlice>> = const { Cell::new(None) };
     /// The entries counted in the current poll.
     static ENTRIES: Cell<usize> = const { Cell::new(0) };
+    /// The calls of [`is_yield_due`] in the current poll.
+    static CHECKS: Cell<u32> = const { Cell::new(0) };
     /// Whether the current poll ends at the end of a stage.
     pub(super) static HAS_ENDED_STAGE: Cell<bool> = const { Cell::new(false) };
 }
@@ -47,8 +52,14 @@ pub(super) fn is_contended() -> bool {
     SLICE.get().is_some_and(|slice| slice.is_contended)
 }
 
+/// Whether the running task should yield before its next step.
 #[inline]
 pub(super) fn is_yield_due() -> bool {
+    let checks = CHECKS.replace(CHECKS.get().saturating_add(1));
+    (checks >= UNTIMED_CHECKS || is_contended()) && has_slice_ended()
+}
+
+pub(super) fn has_slice_ended() -> bool {
     SLICE
         .get()
         .is_some_and(|slice| clock::monotonic_ns() >= slice.end_ns)
@@ -63,10 +74,13 @@ pub(super) fn run_as(
     OWNER.set(owner);
     PAYER.set(None);
     ENTRIES.set(0);
+    CHECKS.set(0);
     HAS_ENDED_STAGE.set(false);
+    clock::POLL_START_NS.set(Some(slice.start_ns));
     SLICE.set(Some(slice));
     poll();
     SLICE.set(None);
+    clock::POLL_START_NS.set(None);
     (OWNER.replace(Share::SYSTEM), PAYER.get())
 }
 

@@ -186,6 +186,7 @@ impl Budget {
     }
 
     /// Yields once if the budget is exhausted, then refills it.
+    #[inline(always)]
     fn poll_proceed(&mut self, context: &mut Context<'_>) -> Poll<()> {
         if self.bytes_left == 0
             || self.calls_left == 0
@@ -364,6 +365,7 @@ impl Connection {
     }
 
     /// Sends as much as the socket buffer accepts without blocking.
+    #[inline]
     pub fn send(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         let flags = libc::MSG_NOSIGNAL;
         let count = match slices {
@@ -377,6 +379,7 @@ impl Connection {
     }
 
     /// Ready once the socket may be readable.
+    #[inline(always)]
     fn poll_readable(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.is_drained {
             return Poll::Ready(Ok(()));

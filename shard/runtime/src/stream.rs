@@ -216,6 +216,7 @@ impl Stream {
     /// # Panics
     /// If `buffer` has no spare capacity, or `count` is zero.
     #[allow(unsafe_code)]
+    #[inline(always)]
     pub async fn read_up_to(&self, buffer: &mut BytesMut, count: usize) -> io::Result<usize> {
         let available = buffer.spare_capacity_mut();
         let available = available.len().min(count);
@@ -239,9 +240,11 @@ impl Stream {
     /// # Errors
     /// `TimedOut` if no progress was made for the write timeout, or any socket error. After an
     /// error the amount sent is unknown, so the connection must be discarded.
+    #[inline(always)]
     pub async fn write_all(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            let sent = poll_fn(|context| self.poll_write(context, bytes)).await?;
+            let part = &bytes[..bytes.len().min(BYTES_PER_YIELD)];
+            let sent = poll_fn(|context| self.poll_write(context, part)).await?;
             bytes = &bytes[sent..];
         }
         poll_fn(|context| self.poll_flush(context)).await
@@ -299,6 +302,7 @@ impl Stream {
 
     /// The polling version of [`Stream::read`].
     #[allow(unsafe_code)]
+    #[inline]
     pub fn poll_read(
         &self,
         context: &mut Context<'_>,
@@ -315,6 +319,7 @@ impl Stream {
 
     /// Reads into possibly uninitialized memory, and returns the length of the prefix that it
     /// initialized.
+    #[inline]
     fn poll_read_uninit(
         &self,
         context: &mut Context<'_>,
@@ -329,6 +334,7 @@ impl Stream {
     }
 
     /// Sends the data that TLS has buffered. Must follow the last `poll_write` of a message.
+    #[inline]
     pub(super) fn poll_flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &self.tls {
             Some(session) => session.borrow_mut().poll_flush(context),
@@ -337,6 +343,7 @@ impl Stream {
     }
 
     /// Sends a prefix of `bytes` and returns its length. Fails like [`Stream::write_all`].
+    #[inline]
     pub(super) fn poll_write(
         &self,
         context: &mut Context<'_>,
@@ -351,9 +358,6 @@ impl Stream {
         context: &mut Context<'_>,
         parts: &[Bytes],
     ) -> Poll<io::Result<usize>> {
-        if let [only] = parts {
-            return self.poll_write(context, &only[..only.len().min(BYTES_PER_YIELD)]);
-        }
         let slices = prefix(parts, BYTES_PER_YIELD);
         self.poll_write_slices(context, &slices)
     }

@@ -10,7 +10,7 @@
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::marker::PhantomData;
 use std::os::fd::OwnedFd;
 use std::pin::Pin;
@@ -136,6 +136,7 @@ impl Scheduler {
         }
     }
 
+    #[inline(always)]
     fn enqueue(&mut self, ready: Option<ReadyTask>) {
         let Some(ready) = ready else { return };
         match ready.metadata().priority {
@@ -378,24 +379,37 @@ pub(super) fn run_ready(mut now_ns: u64) -> u64 {
     now_ns
 }
 
-/// Yields until the reactor has checked for completions and for wakeups from other threads.
-pub async fn yield_now() {
-    let mut has_yielded = false;
-    poll_fn(|context| {
-        if std::mem::replace(&mut has_yielded, true) {
+/// A future that gives up the core once, or not at all.
+#[derive(Debug)]
+#[must_use = "the task yields only if this is awaited"]
+pub struct Yield {
+    pub(super) is_due: bool,
+}
+
+impl Future for Yield {
+    type Output = ();
+
+    #[inline]
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        if !std::mem::take(&mut self.is_due) {
             return Poll::Ready(());
         }
         context.waker().wake_by_ref();
         Poll::Pending
-    })
-    .await;
+    }
+}
+
+/// Yields until the reactor has checked for completions and for wakeups from other threads.
+#[inline]
+pub fn yield_now() -> Yield {
+    Yield { is_due: true }
 }
 
 /// Lets the other ready tasks run first, without waiting for the reactor. Tasks that do the same work then pass through each
 /// of its stages together, and find the stage's code in the instruction cache. Returns at once if no other task is ready.
-pub async fn end_stage() {
-    if with_run_queue(|queue| queue.has_followers()) == Some(true) {
-        running_task::HAS_ENDED_STAGE.set(true);
-        yield_now().await;
-    }
+#[inline]
+pub fn end_stage() -> Yield {
+    let is_due = with_run_queue(|queue| queue.has_followers()) == Some(true);
+    running_task::HAS_ENDED_STAGE.set(is_due);
+    Yield { is_due }
 }

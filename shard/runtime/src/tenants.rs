@@ -8,7 +8,7 @@ use corelog_base::fairness::{QueueUsage, Share};
 use corelog_base::ids::TenantId;
 
 use crate::running_task::{count_entries, is_yield_due};
-use crate::tasks;
+use crate::tasks::{self, Yield};
 
 pub use crate::running_task::{ENTRIES_PER_POLL, assign, charge_to, current};
 
@@ -29,28 +29,32 @@ pub fn record_activity(share: Share) -> bool {
 
 /// Yields if the running task has used its time slice. A loop that handles requests calls this for each
 /// of them, because they may all be ready. CPU time counts toward a quota only once the poll has ended.
-pub async fn yield_if_due() {
-    if is_yield_due() {
-        tasks::yield_now().await;
+#[inline(always)]
+pub fn yield_if_due() -> Yield {
+    Yield {
+        is_due: is_yield_due(),
     }
 }
 
 /// Counts one entry of a request, and yields after [`ENTRIES_PER_POLL`] of them. It also yields
 /// without contention, because the core notices another tenant only between polls.
-pub async fn consume_budget() {
-    consume_entries(1).await;
+#[inline]
+pub fn consume_budget() -> Yield {
+    consume_entries(1)
 }
 
 /// Like [`consume_budget`], for work that costs as much as `count` entries.
-pub async fn consume_entries(count: usize) {
-    if count_entries(count) {
-        tasks::yield_now().await;
+#[inline]
+pub fn consume_entries(count: usize) -> Yield {
+    Yield {
+        is_due: count_entries(count),
     }
 }
 
 /// Like [`consume_budget`], for work on `bytes` of data. A kibibyte counts as one entry.
-pub async fn consume_bytes(bytes: usize) {
-    consume_entries(1 + (bytes >> 10)).await;
+#[inline]
+pub fn consume_bytes(bytes: usize) -> Yield {
+    consume_entries(1 + (bytes >> 10))
 }
 
 /// Like [`Vec::retain`], calling [`consume_budget`] for each item.

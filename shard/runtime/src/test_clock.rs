@@ -110,6 +110,7 @@ impl TestClock {
         );
     }
 
+    #[inline]
     fn skipped_us(self) -> u64 {
         self.shared.skipped_us.load(Ordering::SeqCst)
     }
@@ -123,6 +124,7 @@ impl TestClock {
 }
 
 /// The time that the clock of this thread has skipped, in microseconds.
+#[inline]
 pub(crate) fn skipped_us() -> u64 {
     CURRENT.get().map_or(0, TestClock::skipped_us)
 }

@@ -15,6 +15,7 @@ use corelog_runtime::tenants::take_cpu_ns;
 
 use super::CoreQuotas;
 use super::wait_queue::{Ticket, WaitQueue};
+use crate::memo::Memo;
 use crate::mesh::QuotaRequest;
 
 /// How long past its deadline a request waits for the support thread, in milliseconds. A tenant that
@@ -78,6 +79,9 @@ pub(super) struct Account {
     /// Tokens and counters since the last collection, by quota.
     usage: RefCell<[Usage; Quota::ALL.len()]>,
     idle_collections: Cell<u8>,
+    has_quotas: Memo<bool>,
+    /// Whether the tenant may store any amount.
+    pub has_free_storage: Memo<bool>,
 }
 
 impl Account {
@@ -110,9 +114,12 @@ impl Account {
     }
 
     /// Whether the tenant has no quota, and had none when its rates were last used.
+    #[inline]
     pub fn is_unlimited(&self, quotas: &CoreQuotas) -> bool {
+        let has_quotas =
+            || self.read(quotas, |tenant| Some(tenant.quotas.is_empty())) == Some(false);
         self.rates.iter().all(|rate| rate.limit.get().is_none())
-            && self.read(quotas, |tenant| Some(tenant.quotas.is_empty())) != Some(false)
+            && !self.has_quotas.get(quotas.context.generation(), has_quotas)
     }
 
     pub fn limit(&self, quotas: &CoreQuotas, rate: Rate) -> Option<RateLimit> {
@@ -268,10 +275,12 @@ impl Account {
     }
 
     /// Like [`Self::start_request`], for a request that has no quota to wait for.
+    #[inline]
     pub fn count_request(&self) {
         self.in_flight.set(self.in_flight.get() + 1);
     }
 
+    #[inline]
     pub fn finish_request(&self) {
         self.in_flight.set(self.in_flight.get() - 1);
         self.waiting_to_start.wake_first();

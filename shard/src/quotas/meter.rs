@@ -105,6 +105,7 @@ impl Meter {
     }
 
     /// Whether [`Self::set_client_id`] should precede the next request.
+    #[inline(always)]
     pub fn needs_client_id(&self) -> bool {
         let context = &self.quotas.context;
         self.client.get().is_none() && context.image(|image| image.registry().has_client_quotas())
@@ -175,6 +176,7 @@ impl Meter {
     /// # Errors
     /// [`Rejection::Throttled`] by `deadline`, or later if the [`Allowance`] is used up, or the reason why
     /// the tenant may not store more data. The error is not [counted](Self::count).
+    #[inline(always)]
     pub async fn admit_request(
         &self,
         kind: RequestKind,
@@ -246,11 +248,6 @@ impl Meter {
         let tokens = client.acquire(&self.quotas, rate, |_| bytes, wait).await?;
         client.spend(rate, bytes, tokens);
         Ok(())
-    }
-
-    /// The account of the tenant, and that of the client id if there is one.
-    fn accounts(&self) -> impl Iterator<Item = &Rc<Account>> {
-        [&self.account].into_iter().chain(self.client.get())
     }
 
     /// Waits until the CPU time of earlier requests is paid for. Even a rejection takes CPU time, so a
@@ -346,13 +343,12 @@ impl Meter {
 
     /// How long the client should pause after a request of this kind, in milliseconds.
     pub fn throttle_time_ms(&self, kind: RequestKind) -> u64 {
-        let mut delay_ms = 0;
-        for account in self.accounts() {
-            for rate in kind.rates() {
-                delay_ms = account.throttle_time_ms(*rate).max(delay_ms);
-            }
-        }
-        delay_ms
+        let of_account = |account: &Account| {
+            kind.rates().iter().fold(0, |delay_ms, rate| {
+                account.throttle_time_ms(*rate).max(delay_ms)
+            })
+        };
+        of_account(&self.account).max(self.client.get().map_or(0, |client| of_account(client)))
     }
 
     /// Charges a batch that counts as `bytes` of ingress.
@@ -532,15 +528,31 @@ impl Meter {
     }
 
     /// Checks the quota of stored bytes and the disk pressure.
+    #[inline]
     pub fn admit_storage(&self) -> Result<(), Rejection> {
+        let is_free = || {
+            self.account
+                .quota(&self.quotas, Quota::StoredBytes)
+                .is_none()
+                && self.check_storage().is_ok()
+        };
+        if self
+            .account
+            .has_free_storage
+            .get(self.quotas.context.generation(), is_free)
+        {
+            return Ok(());
+        }
+        self.check_storage()
+    }
+
+    fn check_storage(&self) -> Result<(), Rejection> {
         let view = self.quotas.view.borrow();
-        let account = &self.account;
-        self.quotas
-            .context
-            .image(|image| match image.registry().tenant(account.tenant) {
-                Some(tenant) => view.admit_publish(tenant, account.recent_bytes.get()),
-                None => Ok(()),
-            })
+        let recent_bytes = self.account.recent_bytes.get();
+        let rejection = self.account.read(&self.quotas, |tenant| {
+            view.admit_publish(tenant, recent_bytes).err()
+        });
+        rejection.map_or(Ok(()), Err)
     }
 
     /// Whether the tenant has a quota for `rate`.
@@ -630,9 +642,10 @@ impl Drop for Prepayment<'_> {
     fn drop(&mut self) {
         let Self(meter, rates) = self;
         for &rate in *rates {
-            meter
-                .account
-                .spend(rate, 0, meter.prepaid[rate as usize].take());
+            let unspent = meter.prepaid[rate as usize].take();
+            if unspent > 0 {
+                meter.account.spend(rate, 0, unspent);
+            }
         }
     }
 }

@@ -64,6 +64,7 @@ impl CoreQuotas {
             }
             QuotaUpdate::View(view, reported) => {
                 self.view.replace(Arc::clone(&view));
+                self.context.start_generation();
                 self.reported.replace(reported);
                 for account in self.accounts.borrow().values() {
                     account.recent_bytes.set(0);

@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use corelog_engine::ids::TenantId;
-use corelog_engine::request::{PublishResults, StageTimes};
+use corelog_engine::request::{PublishResults, Published, StageTimes};
 use corelog_engine::time::Monotonic;
 use corelog_runtime::clock;
 
@@ -16,43 +16,56 @@ pub struct AckTimer {
     shard: Rc<Shard>,
     tenant: TenantId,
     arrived_at: Monotonic,
-    sample: Option<Sample>,
+    acknowledged_at: Monotonic,
+    /// The times of the slowest batch that was acknowledged.
+    slowest: Option<StageTimes>,
 }
 
 impl AckTimer {
     /// Starts to time a request of `tenant`.
+    #[inline]
     pub fn new(shard: &Rc<Shard>, tenant: TenantId, arrived_at: Monotonic) -> Self {
         Self {
             shard: Rc::clone(shard),
             tenant,
             arrived_at,
-            sample: None,
+            acknowledged_at: arrived_at,
+            slowest: None,
         }
     }
 
     /// Takes the results of some of the request's batches into account.
     pub fn observe(&mut self, results: &PublishResults) {
-        let acknowledged = results.iter().flatten();
-        let stages = acknowledged.map(|published| published.stages);
-        let Some(slowest) = stages.max_by_key(StageTimes::sum_us) else {
-            return;
-        };
-        let earlier = self.sample.map_or(slowest, |sample| sample.stages);
-        self.sample = Some(Sample {
-            total_us: clock::monotonic().0.saturating_sub(self.arrived_at.0),
-            stages: std::cmp::max_by_key(earlier, slowest, StageTimes::sum_us),
-        });
+        let now = clock::resumed_at();
+        for result in results {
+            let Ok(Published { stages, .. }) = result else {
+                continue;
+            };
+            self.acknowledged_at = now;
+            if self
+                .slowest
+                .is_none_or(|slowest| stages.sum_us() >= slowest.sum_us())
+            {
+                self.slowest = Some(*stages);
+            }
+        }
     }
 }
 
 impl Drop for AckTimer {
     fn drop(&mut self) {
-        let Some(sample) = self.sample else {
+        let Some(stages) = self.slowest else {
             return;
+        };
+        let sample = Sample {
+            total_us: self.acknowledged_at.0.saturating_sub(self.arrived_at.0),
+            stages,
         };
         let shard = &self.shard;
         let tenant = self.tenant;
-        shard.latencies.borrow_mut().record_publish(sample);
+        if shard.latencies.borrow_mut().record_publish(tenant, sample) {
+            return;
+        }
         let home = home_core(tenant, shard.cores.len());
         if home == usize::from(shard.core().get()) || shard.latencies.borrow().has_room_for(tenant)
         {

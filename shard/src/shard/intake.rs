@@ -11,24 +11,43 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use corelog_engine::effect::Effects;
 use corelog_engine::fairness::Share;
 use corelog_engine::ids::TenantId;
-use corelog_engine::intake::{Arrival, Decision, GROUP_PUBLISHES_MAX, WindowId};
+use corelog_engine::intake::{Arrival, Decision, GROUP_PUBLISHES_MAX, Intake, WindowId};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Publish, RequestId, RequestResult, Response};
+use corelog_engine::request::{
+    GroupResult, Publish, Published, RequestId, RequestResult, Response,
+};
 use corelog_engine::time::Monotonic;
-use corelog_runtime::{clock, sleep, spawn_local, tenants};
+use corelog_runtime::{clock, end_stage, sleep, spawn_local, tenants};
 
 use super::{Responder, Shard};
 use crate::counters::Counter;
 use crate::mesh::ToCore;
 
+/// How often a request ends a stage before its publishes arrive here.
+const REQUEST_STAGES: usize = 2;
+
 /// Who receives the results of a group of publishes.
 pub(super) enum Recipient {
-    /// Receives a [`Response::PublishResults`].
-    Group(Responder<RequestResult>),
+    /// The sender of the group.
+    Group(Responder<GroupResult>),
     /// The sender of a [`Request::Publish`](corelog_engine::request::Request::Publish).
     Single(Responder<RequestResult>),
+}
+
+impl Recipient {
+    fn send(self, result: GroupResult) {
+        match self {
+            Self::Group(responder) => responder.send(result),
+            Self::Single(responder) => responder.send(
+                result
+                    .and_then(|mut results| results.swap_remove(0))
+                    .map(Response::Published),
+            ),
+        }
+    }
 }
 
 impl Shard {
@@ -42,8 +61,7 @@ impl Shard {
     ) {
         // A faulty peer may send a group of any size.
         if !(1..=GROUP_PUBLISHES_MAX).contains(&publishes.len()) {
-            let (Recipient::Group(responder) | Recipient::Single(responder)) = recipient;
-            return responder.send(Err(Rejection::InvalidRequest));
+            return recipient.send(Err(Rejection::InvalidRequest));
         }
         let arrival = Arrival {
             tenant: share.tenant,
@@ -76,6 +94,11 @@ impl Shard {
             if !self.is_stopping() && inbox.try_send(ToCore::CloseWindow(window, share)).is_ok() {
                 return;
             }
+        } else {
+            // The requests that have arrived meanwhile are on their way through the stages, and would otherwise need a second write.
+            for _ in 0..=REQUEST_STAGES {
+                end_stage().await;
+            }
         }
         self.close_window(window);
     }
@@ -96,19 +119,34 @@ impl Shard {
 
     fn handle_publishes(self: &Rc<Self>, tenant: TenantId) {
         self.run_step(|state, effects| {
-            state.step_all(self.intake.borrow_mut().take(tenant), clock::now(), effects)
+            state.step_publishes(self.intake.borrow_mut().take(tenant), clock::now(), effects)
+        });
+    }
+
+    /// Takes the acknowledgments of the intake's publishes out of `effects`, and answers the groups that they complete.
+    pub(super) fn acknowledge_publishes(&self, effects: &mut Effects) {
+        let mut intake = self.intake.borrow_mut();
+        effects.take_acknowledgments(|id, published| {
+            if !Intake::<Recipient>::owns(id) {
+                return false;
+            }
+            let repeated = std::mem::take(&mut published.repeated);
+            if let Some((recipient, results)) = intake.on_result(
+                id,
+                Ok(Published {
+                    repeated,
+                    ..*published
+                }),
+            ) {
+                recipient.send(Ok(results));
+            }
+            true
         });
     }
 
     pub(super) fn respond_to_publish(&self, id: RequestId, response: RequestResult) {
-        match self.intake.borrow_mut().on_response(id, response) {
-            Some((Recipient::Group(responder), results)) => {
-                responder.send(Ok(Response::PublishResults(results)))
-            }
-            Some((Recipient::Single(responder), mut results)) => {
-                responder.send(results.swap_remove(0).map(Response::Published))
-            }
-            None => {}
+        if let Some((recipient, results)) = self.intake.borrow_mut().on_response(id, response) {
+            recipient.send(Ok(results));
         }
     }
 }

@@ -1,13 +1,13 @@
-//! The future for a request sent to the core that owns a partition.
+//! The futures for requests sent to the core that owns a partition.
 
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{RequestId, RequestResult};
+use corelog_engine::request::{GroupResult, RequestId, RequestResult, Response};
 use corelog_runtime::channel::{LocalReplyReceiver, ReplyReceiver};
 
 use super::Shard;
@@ -16,8 +16,10 @@ use crate::mesh::Owner;
 pub(super) enum ResponseState {
     Local(LocalReplyReceiver<RequestResult>),
     Remote(ReplyReceiver<RequestResult>),
-    /// Publishes on another core, which may have appended them even if it exits without a response.
+    /// A publish on another core, which may have appended it even if it exits without a response.
     Publishing(ReplyReceiver<RequestResult>),
+    /// A group of publishes that another broker has forwarded.
+    Group(PendingGroup),
     Rejected(Rejection),
     Completed,
 }
@@ -114,6 +116,9 @@ impl Future for PendingResponse {
             ResponseState::Publishing(receiver) => Pin::new(receiver)
                 .poll(context)
                 .map(|response| Ok(response.unwrap_or(Err(Rejection::RequestTimedOut)))),
+            ResponseState::Group(group) => Pin::new(group)
+                .poll(context)
+                .map(|result| Ok(result.map(Response::PublishResults))),
             ResponseState::Rejected(rejection) => return Poll::Ready(Err(*rejection)),
             ResponseState::Completed => return Poll::Ready(Err(Rejection::NotLeader)),
         };
@@ -130,6 +135,42 @@ impl Future for PendingResponse {
 impl Drop for PendingResponse {
     fn drop(&mut self) {
         self.complete_early();
+    }
+}
+
+/// Resolves to the results of a group of publishes.
+#[derive(Debug)]
+pub enum PendingGroup {
+    /// The group is on this core.
+    Local(LocalReplyReceiver<GroupResult>),
+    /// The group is on another core of this broker.
+    Remote(ReplyReceiver<GroupResult>),
+    /// The group is on another broker.
+    Forwarded(Box<PendingResponse>),
+}
+
+impl Future for PendingGroup {
+    type Output = GroupResult;
+
+    #[inline]
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<GroupResult> {
+        Poll::Ready(match &mut *self {
+            Self::Local(receiver) => {
+                ready!(Pin::new(receiver).poll(context)).unwrap_or(Err(Rejection::NotLeader))
+            }
+            // A core may have appended the publishes even if it exits without a response.
+            Self::Remote(receiver) => {
+                ready!(Pin::new(receiver).poll(context)).unwrap_or(Err(Rejection::RequestTimedOut))
+            }
+            Self::Forwarded(response) => {
+                ready!(Pin::new(response).poll(context)).and_then(|response| match response {
+                    Response::PublishResults(results) => Ok(results),
+                    Response::Published(published) => Ok(vec![Ok(published)]),
+                    // If a faulty peer has sent another response, the outcome is unknown.
+                    _ => Err(Rejection::RequestTimedOut),
+                })
+            }
+        })
     }
 }
 

@@ -14,7 +14,7 @@ use corelog_runtime::channel::{SendError, Sender, local_reply, reply};
 use corelog_runtime::{clock, sleep, tenants};
 
 use super::pending::ResponseState;
-use super::{CORE_SHIFT, PendingResponse, Recipient, Responder, Shard};
+use super::{CORE_SHIFT, PendingGroup, PendingResponse, Recipient, Responder, Shard};
 use crate::counters::{AdmissionRejection, Counter};
 use crate::forwarding::Origin;
 use crate::mesh::{Owner, ToCore};
@@ -135,53 +135,75 @@ impl Shard {
         };
         // One connection serves all tenants, but each has its own commit window.
         let share = self.image(|image| image.share_of_topic(first.partition.topic));
-        if core == self.core() {
-            return self.send_as(share, core, request, None);
-        }
+        let is_local = core == self.core();
         let id = self.next_request_id();
-        let (reply, receiver) = reply();
-        let message = match request {
-            Request::Publishes(_, publishes) => ToCore::Publishes {
-                publishes,
-                reply,
-                share,
-                sent_at: clock::monotonic(),
-            },
-            request => ToCore::Request {
-                id,
-                request,
-                reply,
-                share,
-                fence: None,
-            },
+        let (message, state) = match request {
+            Request::Publishes(_, publishes) if is_local => {
+                return self.pending(
+                    core,
+                    id,
+                    ResponseState::Group(self.publish_as(share, publishes)),
+                );
+            }
+            request if is_local => return self.send_as(share, core, request, None),
+            Request::Publishes(_, publishes) => {
+                let (reply, receiver) = reply();
+                let sent_at = clock::resumed_at();
+                (
+                    ToCore::Publishes {
+                        publishes,
+                        reply,
+                        share,
+                        sent_at,
+                    },
+                    ResponseState::Group(PendingGroup::Remote(receiver)),
+                )
+            }
+            request => {
+                let (reply, receiver) = reply();
+                (
+                    ToCore::Request {
+                        id,
+                        request,
+                        reply,
+                        share,
+                        fence: None,
+                    },
+                    ResponseState::Publishing(receiver),
+                )
+            }
         };
         if !self.send_in_order(core, message) {
             return PendingResponse::rejected(Rejection::NotLeader);
         }
-        self.pending(core, id, ResponseState::Publishing(receiver))
+        self.pending(core, id, state)
     }
 
     /// Passes a group of publishes to this core.
-    pub fn publish_here(self: &Rc<Self>, publishes: Vec<Publish>) -> PendingResponse {
+    #[inline]
+    pub fn publish_here(self: &Rc<Self>, publishes: Vec<Publish>) -> PendingGroup {
+        self.publish_as(tenants::current(), publishes)
+    }
+
+    fn publish_as(self: &Rc<Self>, share: Share, publishes: Vec<Publish>) -> PendingGroup {
         let (reply, receiver) = local_reply();
         let recipient = Recipient::Group(Responder::Local(reply));
-        self.collect(publishes, recipient, tenants::current(), clock::monotonic());
-        self.pending(
-            self.core(),
-            self.next_request_id(),
-            ResponseState::Local(receiver),
-        )
+        self.collect(publishes, recipient, share, clock::resumed_at());
+        PendingGroup::Local(receiver)
     }
 
     /// Sends a group of publishes to another core of this broker. Waits while its inbox is full.
+    ///
+    /// # Errors
+    /// [`Rejection::NotLeader`] if the broker is stopping. The group is then not sent.
     pub async fn send_publishes(
-        self: &Rc<Self>,
+        &self,
         core: CoreIndex,
         publishes: Vec<Publish>,
-    ) -> PendingResponse {
+    ) -> Result<PendingGroup, Rejection> {
         debug_assert_ne!(core, self.core(), "a core sends publishes to itself");
         let share = tenants::current();
-        let sent_at = clock::monotonic();
+        let sent_at = clock::resumed_at();
         let (reply, receiver) = reply();
         let message = ToCore::Publishes {
             publishes,
@@ -190,17 +212,13 @@ impl Shard {
             sent_at,
         };
         let key = message.deferral_key();
-        if let Some(inbox) = self.inbox_for_publish(core).await
-            && inbox.send_with_key(message, key).await.is_ok()
-        {
-            self.pending(
-                core,
-                self.next_request_id(),
-                ResponseState::Publishing(receiver),
-            )
-        } else {
-            PendingResponse::rejected(Rejection::NotLeader)
-        }
+        let inbox = self
+            .inbox_for_publish(core)
+            .await
+            .ok_or(Rejection::NotLeader)?;
+        let sent = inbox.send_with_key(message, key).await;
+        sent.map(|()| PendingGroup::Remote(receiver))
+            .map_err(|_| Rejection::NotLeader)
     }
 
     /// Sends a request to a core of any broker. Another broker authorizes it again for `principal`.

@@ -6,6 +6,7 @@ use corelog_harness::power_cut::rng::SplitMix64;
 use corelog_wire::frame::{
     FrameError, RequestHeader, decode_api_versions_response, decode_request_header, take_frame,
 };
+use corelog_wire::schema::measure;
 use corelog_wire::{
     API_VERSIONS, AnyRequest, AnyResponse, ApiKey, DecodeError, DecodeLimits, ProduceView, Writer,
 };
@@ -152,7 +153,7 @@ fn response(bytes: &[u8]) {
     assert_eq!(round_tripped, Ok(response));
 }
 
-/// [`ProduceView`] and the full decoder must find the same number of partitions.
+/// [`ProduceView`] and the full decoder must accept the same requests, and find the same partitions.
 fn produce_walk(bytes: &[u8]) {
     let Some((&version, body)) = bytes.split_first() else {
         return;
@@ -160,15 +161,32 @@ fn produce_walk(bytes: &[u8]) {
     let range = ApiKey::Produce.versions();
     let version = range.supported_min + i16::from(version) % (range.max - range.supported_min + 1);
     let body = Bytes::copy_from_slice(body);
-    let mut visited = 0;
-    let walk = ProduceView::decode(body.clone(), version, LIMITS, |_| visited += 1);
-    let decoded = AnyRequest::decode(ApiKey::Produce, version, body, LIMITS);
+    let limits = DecodeLimits::REQUEST;
+    let walk = ProduceView::new(body.clone(), version, limits.elements_total_max);
+    let size = measure(
+        ApiKey::Produce,
+        version,
+        body.clone(),
+        limits.elements_total_max,
+    );
+    let decoded = AnyRequest::decode(ApiKey::Produce, version, body, limits);
     record_coverage(version);
-    record_result(&walk);
-    if let (Ok(_), Ok(AnyRequest::Produce(request))) = (&walk, &decoded) {
-        let topics = &request.topic_data;
-        let partitions: usize = topics.iter().map(|topic| topic.partition_data.len()).sum();
-        assert_eq!(visited, partitions);
+    record_result(&decoded);
+    assert_eq!(
+        walk.is_ok(),
+        decoded.is_ok() && size.is_ok_and(|size| size.exceeded.is_none())
+    );
+    if let (Ok(mut view), Ok(AnyRequest::Produce(request))) = (walk, decoded) {
+        let mut visited = Vec::new();
+        while view.next_topic().is_some() {
+            visited.extend(std::iter::from_fn(|| view.next_partition()));
+        }
+        let partitions = request
+            .topic_data
+            .iter()
+            .flat_map(|topic| &topic.partition_data);
+        let expected = partitions.map(|partition| (partition.index, partition.records.to_bytes()));
+        assert_eq!(visited, Vec::from_iter(expected));
     }
 }
 

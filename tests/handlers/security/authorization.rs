@@ -266,6 +266,36 @@ fn revoke_during_fetches(secured: &Secured, publishes: bool) {
     });
 }
 
+/// A connection remembers the topics that it has published to.
+#[test]
+fn changes_reach_a_connection_that_has_published() {
+    let secured = two_tenants(Setup::standalone());
+    let bob = secured.create_user("shop", "bob", "user");
+    secured.allow("shop", "bob", "write", "topic", "orders");
+    let mut kafka = secured.kafka(0, &bob);
+    let mut publish_until = |expected| {
+        wait::for_value(&format!("a publish gets {expected:?}"), || {
+            let produced = kafka.produce("orders", 0, batch(1, 2_000)).unwrap();
+            (produced.error_code == expected).then_some(produced.base_offset)
+        })
+    };
+    let path = "/v1/topics/orders";
+    publish_until(ErrorCode::NONE);
+
+    let limit = json!({ "settings": { "max.message.bytes": "1024" } });
+    secured.call("shop", "PATCH", path, &limit);
+    publish_until(ErrorCode::MESSAGE_TOO_LARGE);
+
+    secured.call("shop", "DELETE", path, &Null);
+    publish_until(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+    secured.create_topic("shop", "orders", 1);
+    assert_eq!(publish_until(ErrorCode::NONE), 0);
+
+    let filters = json!({ "filters": [{ "user": "bob" }] });
+    secured.change("POST", "/v1/tenants/shop/acls:delete", &filters);
+    publish_until(ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+}
+
 #[test]
 fn revocation_ends_waiting_fetches() {
     let secured = two_tenants(Setup::zones());

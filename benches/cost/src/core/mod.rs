@@ -180,7 +180,7 @@ impl Core {
             Input::Timer(Timer::CloseWindow(window)) => {
                 if let Some(tenant) = self.intake.close(window) {
                     self.state
-                        .step_all(self.intake.take(tenant), now, &mut self.effects);
+                        .step_publishes(self.intake.take(tenant), now, &mut self.effects);
                 }
             }
             Input::Timer(Timer::FetchDeadline(client)) => self.on_fetch_deadline(client, out),
@@ -256,7 +256,7 @@ impl Core {
         ) {
             Decision::Handle => {
                 self.state
-                    .step_all(self.intake.take(tenant), self.now, &mut self.effects)
+                    .step_publishes(self.intake.take(tenant), self.now, &mut self.effects)
             }
             Decision::Open(window, end) => {
                 self.collecting_until = end.unwrap_or(at);

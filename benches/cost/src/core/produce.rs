@@ -8,8 +8,9 @@ use corelog_engine::request::Publish;
 use corelog_engine::request::PublishResults;
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::kafka::TopicKey;
-use corelog_net::kafka::produce::{ProducePlan, ResponseBuilder, partition_success};
-use corelog_wire::frame::{RequestHeader, encode_response};
+use corelog_net::kafka::produce::{ResponseBuilder, effective_timeout_ms, partition_success};
+use corelog_wire::ProduceView;
+use corelog_wire::frame::RequestHeader;
 
 use super::{Core, Message, Output, Recipient};
 use crate::clients::Connection;
@@ -18,7 +19,7 @@ use crate::clients::Connection;
 pub struct PendingProduce {
     connection: Connection,
     version: i16,
-    topics: Vec<TopicKey>,
+    topic: TopicKey,
     partitions: Vec<SubmittedPartition>,
     groups: Vec<Group>,
     missing_groups: usize,
@@ -44,15 +45,16 @@ impl Core {
         body: Bytes,
         out: &mut Vec<Output>,
     ) {
-        let plan = ProducePlan::decode(body, header.version).unwrap();
-        let topic = self.topic(TopicAccess::Write, &plan.topics[0]);
-        let rules = PublishRules::for_topic(&topic.settings, self.now.wall);
-        let mut partitions = Vec::with_capacity(plan.partitions.len());
+        let mut request = ProduceView::new(body, header.version, usize::MAX).unwrap();
+        let key = TopicKey::from(request.next_topic().unwrap());
+        let topic = self.topic(TopicAccess::Write, &key);
+        let rules = PublishRules::for_topic(&topic.settings).at(self.now.wall);
+        let timeout_ms = effective_timeout_ms(request.acks, request.timeout_ms);
+        let mut partitions = Vec::with_capacity(request.partitions);
         let mut groups = Vec::<Group>::new();
-        for planned in plan.partitions {
-            let partition = resolve_partition(topic, planned.index).unwrap();
-            let Ok(Progress::Done(batches)) =
-                BatchValidator::new(planned.records, rules).step(usize::MAX)
+        while let Some((index, records)) = request.next_partition() {
+            let partition = resolve_partition(topic, index).unwrap();
+            let Ok(Progress::Done(batches)) = BatchValidator::new(records, rules).step(usize::MAX)
             else {
                 panic!("a batch is invalid");
             };
@@ -70,7 +72,7 @@ impl Core {
                 });
             let publishes = &mut groups[group].publishes;
             partitions.push(SubmittedPartition {
-                index: planned.index,
+                index,
                 group,
                 position: publishes.len(),
             });
@@ -78,7 +80,7 @@ impl Core {
                 partition,
                 batches,
                 leader_epoch: None,
-                deadline: self.now.monotonic.plus_ms(plan.timeout_ms),
+                deadline: self.now.monotonic.plus_ms(timeout_ms),
                 follows_rejected: false,
                 ignores_min_insync: false,
                 transaction: None,
@@ -102,7 +104,7 @@ impl Core {
         let pending = PendingProduce {
             connection,
             version: header.version,
-            topics: plan.topics,
+            topic: key,
             partitions,
             missing_groups: groups.len(),
             groups,
@@ -128,19 +130,16 @@ impl Core {
             return;
         }
         let pending = self.produces.remove(&recipient.correlation_id).unwrap();
-        let mut builder = ResponseBuilder::new(&pending.topics, pending.partitions.len());
+        let mut builder = ResponseBuilder::new(recipient.correlation_id, pending.version, 1);
+        builder.start_topic(&pending.topic, pending.partitions.len());
         for submitted in &pending.partitions {
             let published = &pending.groups[submitted.group].results[submitted.position];
-            builder.add(
-                0,
-                partition_success(submitted.index, published.as_ref().unwrap()),
-            );
+            builder.add(&partition_success(
+                submitted.index,
+                published.as_ref().unwrap(),
+            ));
         }
-        let encoded = encode_response(
-            recipient.correlation_id,
-            pending.version,
-            builder.response(),
-        );
+        let encoded = builder.finish(0);
         out.push(Output::Response(pending.connection, encoded.unwrap()));
     }
 }

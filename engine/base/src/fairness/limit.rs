@@ -33,6 +33,7 @@ impl SharedLimit {
     }
 
     /// The amount that a tenant holds.
+    #[inline]
     pub fn used(&self, tenant: TenantId) -> usize {
         self.used.get(&tenant).copied().unwrap_or(0)
     }
@@ -44,6 +45,7 @@ impl SharedLimit {
     }
 
     /// Whether the tenant may take `amount` more.
+    #[inline]
     pub fn fits(&self, tenant: TenantId, amount: usize) -> bool {
         self.weighted_use(tenant).saturating_add(amount) <= self.limit
     }
@@ -53,6 +55,7 @@ impl SharedLimit {
         self.limit.saturating_sub(self.weighted_use(tenant))
     }
 
+    #[inline]
     fn weighted_use(&self, tenant: TenantId) -> usize {
         let own = self.used(tenant);
         let others = self.capped_total - own.min(self.limit);
@@ -60,11 +63,13 @@ impl SharedLimit {
     }
 
     /// Takes `amount`, whether or not it fits.
+    #[inline]
     pub fn add(&mut self, tenant: TenantId, amount: usize) {
         self.update(tenant, |used| used + amount);
     }
 
     /// Returns `amount`, which the tenant must hold.
+    #[inline]
     pub fn release(&mut self, tenant: TenantId, amount: usize) {
         self.update(tenant, |used| used - amount);
     }

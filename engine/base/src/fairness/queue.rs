@@ -134,7 +134,16 @@ impl<T> FairQueue<T> {
     }
 
     /// Dequeues the next item. Returns `None` only if the queue is empty.
+    #[inline]
     pub fn pop(&mut self) -> Option<T> {
+        if self.is_empty() {
+            None
+        } else {
+            self.pop_next()
+        }
+    }
+
+    fn pop_next(&mut self) -> Option<T> {
         if let Some(item) = self.pop_with_credit() {
             return Some(item);
         }

@@ -43,6 +43,8 @@ const ACTIVE_MS: u64 = 100;
 /// How long a task may run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeSlice {
+    /// The time at which the task starts, in nanoseconds.
+    pub start_ns: u64,
     /// The time at which the task should yield, in nanoseconds.
     pub end_ns: u64,
     /// Whether the task competes with those of other tenants.
@@ -58,9 +60,19 @@ pub struct RunQueue<T> {
     tenants: FairQueue<T>,
     /// CPU time that quotas have not collected yet.
     uncollected_ns: BTreeMap<TenantId, u64>,
+    unbooked: Option<Unbooked>,
     contention: Contention<ACTIVE_MS>,
     now_ns: u64,
     iteration: Iteration,
+}
+
+/// The time of consecutive tasks of one tenant that is not in its accounts yet.
+#[derive(Debug)]
+struct Unbooked {
+    share: Share,
+    total_ns: u64,
+    /// The part that counts for the CPU quota.
+    quota_ns: u64,
 }
 
 #[derive(Debug, Default)]
@@ -82,6 +94,7 @@ impl<T> Default for RunQueue<T> {
             fifo: VecDeque::new(),
             tenants: FairQueue::new(CREDIT_NS),
             uncollected_ns: BTreeMap::new(),
+            unbooked: None,
             contention: Contention::default(),
             now_ns: 0,
             iteration: Iteration::default(),
@@ -102,7 +115,9 @@ impl<T> RunQueue<T> {
 
     /// Moves the task that was queued last to the end of this iteration.
     pub fn resume_last(&mut self) {
-        self.fifo.extend(self.woken.pop_back());
+        if let Some(task) = self.woken.pop_back() {
+            self.fifo.push_back(task);
+        }
     }
 
     /// Whether no task is ready.
@@ -118,9 +133,11 @@ impl<T> RunQueue<T> {
 
     /// Starts a reactor iteration.
     pub fn start_iteration(&mut self, now_ns: u64, owner: impl Fn(&T) -> Share) {
+        self.book();
         self.now_ns = now_ns;
+        let now = self.now();
         for task in &self.woken {
-            self.contention.record(owner(task), self.now());
+            self.contention.record(owner(task), now);
         }
         let is_contended = self.contention.is_contended(self.now());
         if is_contended && !self.iteration.is_contended {
@@ -134,7 +151,12 @@ impl<T> RunQueue<T> {
             ..Iteration::default()
         };
         if !is_contended {
-            self.fifo.extend(core::iter::from_fn(|| self.tenants.pop()));
+            if !self.tenants.is_empty() {
+                self.fifo.extend(core::iter::from_fn(|| self.tenants.pop()));
+            }
+            if self.fifo.is_empty() {
+                return core::mem::swap(&mut self.fifo, &mut self.woken);
+            }
             return self.fifo.append(&mut self.woken);
         }
         for task in self.woken.drain(..) {
@@ -156,6 +178,7 @@ impl<T> RunQueue<T> {
         {
             iteration.fifo_tasks += 1;
             let slice = TimeSlice {
+                start_ns: now_ns,
                 end_ns: now_ns + FIFO_SLICE_NS,
                 is_contended: false,
             };
@@ -174,6 +197,7 @@ impl<T> RunQueue<T> {
             self.tenants.pop()
         };
         let slice = TimeSlice {
+            start_ns: now_ns,
             end_ns: now_ns + SLICE_NS,
             is_contended: true,
         };
@@ -187,16 +211,45 @@ impl<T> RunQueue<T> {
         if share == Share::SYSTEM {
             return;
         }
-        if self.record_activity(share) {
-            self.iteration.has_used_credit |= self.tenants.charge(share, elapsed_ns);
-        } else {
-            self.tenants.record(share.tenant, elapsed_ns);
+        let quota_ns = if counts_for_quota { elapsed_ns } else { 0 };
+        if let Some(unbooked) = &mut self.unbooked
+            && unbooked.share == share
+        {
+            unbooked.total_ns += elapsed_ns;
+            unbooked.quota_ns += quota_ns;
+            return;
         }
-        if counts_for_quota {
+        self.book();
+        self.unbooked = Some(Unbooked {
+            share,
+            total_ns: elapsed_ns,
+            quota_ns,
+        });
+        // The charge decides which task is next.
+        if self.iteration.is_contended {
+            self.book();
+        }
+    }
+
+    fn book(&mut self) {
+        let Some(Unbooked {
+            share,
+            total_ns,
+            quota_ns,
+        }) = self.unbooked.take()
+        else {
+            return;
+        };
+        if self.record_activity(share) {
+            self.iteration.has_used_credit |= self.tenants.charge(share, total_ns);
+        } else {
+            self.tenants.record(share.tenant, total_ns);
+        }
+        if quota_ns > 0 {
             if self.uncollected_ns.len() >= ACCOUNTS_MAX {
                 self.uncollected_ns.clear();
             }
-            *self.uncollected_ns.entry(share.tenant).or_default() += elapsed_ns;
+            *self.uncollected_ns.entry(share.tenant).or_default() += quota_ns;
         }
     }
 
@@ -208,13 +261,15 @@ impl<T> RunQueue<T> {
 
     /// The time that counts for a tenant's CPU quota since the previous call.
     pub fn take_cpu_ns(&mut self, tenant: TenantId) -> u64 {
+        self.book();
         self.uncollected_ns
             .get_mut(&tenant)
             .map_or(0, core::mem::take)
     }
 
     /// See [`FairQueue::usage`].
-    pub fn usage(&self) -> Vec<QueueUsage> {
+    pub fn usage(&mut self) -> Vec<QueueUsage> {
+        self.book();
         self.tenants.usage().collect()
     }
 

@@ -523,9 +523,13 @@ impl Log {
 
     /// Bytes appended but not yet durable. The owner rejects publishes above
     /// [`STAGED_BYTES_PER_PARTITION_MAX`](corelog_base::limits::STAGED_BYTES_PER_PARTITION_MAX).
+    #[inline]
     pub fn staged_bytes(&self) -> u64 {
-        let appenders = self.store.segments.appenders();
-        appenders.map(SegmentAppender::staged_bytes).sum()
+        let mut bytes = 0;
+        for appender in self.store.segments.appenders() {
+            bytes += appender.staged_bytes();
+        }
+        bytes
     }
 
     /// Time of the last append, in milliseconds. Only [`Log::reset`] lowers it. It may be

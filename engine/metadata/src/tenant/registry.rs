@@ -137,6 +137,7 @@ impl Default for Registry {
 
 impl Registry {
     /// The tenant with this id.
+    #[inline]
     pub fn tenant(&self, id: TenantId) -> Option<&Tenant> {
         self.tenants.get(&id)
     }

@@ -105,6 +105,7 @@ impl Memory {
     }
 
     /// Whether a reservation of `bytes` would succeed.
+    #[inline]
     pub fn fits(&self, bytes: usize) -> bool {
         self.budget.used_bytes().saturating_add(bytes) <= self.budget.limit_bytes()
     }
@@ -190,6 +191,7 @@ pub(crate) struct Context<'a> {
 impl<'a> Context<'a> {
     /// Returns the queue for an operation on the partition's log, and schedules a poll of that log.
     /// The poll writes the log's appends, and collects the operations that have completed without disk I/O.
+    #[inline]
     pub fn disk(&mut self, partition: PartitionId) -> &mut EffectQueue<'a> {
         self.scheduler.schedule_poll(partition);
         &mut self.queue
@@ -200,6 +202,7 @@ impl<'a> Context<'a> {
         &mut self.queue
     }
 
+    #[inline]
     pub fn emit(&mut self, effect: PartitionEffect) {
         self.queue.effects.push(effect);
     }
@@ -223,6 +226,7 @@ impl<'a> Context<'a> {
     }
 
     /// Responds to a write, and counts the response if it is an error.
+    #[inline]
     pub fn acknowledge(&mut self, id: RequestId, response: Result<Acknowledgment, Rejection>) {
         if let Err(rejection) = &response {
             self.counters.record_rejection(*rejection);

@@ -6,12 +6,16 @@ use corelog_engine::metadata::Durability;
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::Published;
 use corelog_wire::{
-    ErrorCode, Message, PartitionProduceData, ProduceRequest, Records, TopicProduceData, Uuid,
+    ApiKey, DecodeLimits, ErrorCode, Message, NAME_BYTES_MAX, PartitionProduceData, ProduceRequest,
+    ProduceView, Records, TopicProduceData, Uuid,
 };
+
+use corelog_wire::frame::{decode_response, encode_response};
+use corelog_wire::schema::measure;
 
 use super::{batch, text};
 use crate::kafka::produce::{
-    ProducePlan, ResponseBuilder, check_records, partition_error, partition_success,
+    ResponseBuilder, check_records, effective_timeout_ms, partition_error, partition_success,
 };
 use crate::kafka::{Node, TopicKey};
 
@@ -38,84 +42,83 @@ fn body(request: &ProduceRequest, version: i16) -> Bytes {
     BytesMut::from(&request.encode(version).unwrap().into_bytes()[..]).freeze()
 }
 
-#[test]
-fn single_partition_records_own_their_frame() {
-    let records = batch(Codec::None, b"v");
-    let plan = ProducePlan::decode(body(&request(&[("t", &[4])], &records), 9), 9).unwrap();
-    let ProducePlan {
-        partitions, topics, ..
-    } = plan;
-    let [only] = <[_; 1]>::try_from(partitions).unwrap();
-    assert_eq!((only.index, &only.records), (4, &records));
-    // Topic names are copied and do not reference the frame.
-    assert_eq!(topics, [TopicKey::Name(text("t"))]);
-    assert!(only.records.try_into_mut().is_ok());
+fn partitions(request: &ProduceRequest, version: i16) -> Vec<(TopicKey, i32)> {
+    let mut view = ProduceView::new(body(request, version), version, usize::MAX).unwrap();
+    let mut found = Vec::new();
+    while let Some(topic) = view.next_topic().map(TopicKey::from) {
+        while let Some((index, _)) = view.next_partition() {
+            found.push((topic.clone(), index));
+        }
+    }
+    found
 }
 
 #[test]
-fn only_a_request_within_all_limits_is_small() {
+fn single_partition_records_own_their_frame() {
     let records = batch(Codec::None, b"v");
-    let is_small = |topics: &[(&str, &[i32])]| {
-        ProducePlan::decode_small(body(&request(topics, &records), 9), 9, 4).is_some()
+    let produce = request(&[("empty", &[]), ("t", &[4]), ("last", &[])], &records);
+    let mut view = ProduceView::new(body(&produce, 9), 9, usize::MAX).unwrap();
+    assert_eq!(
+        view.next_topic().map(TopicKey::from),
+        Some(TopicKey::Name(text("t")))
+    );
+    let (index, only) = view.next_partition().unwrap();
+    assert_eq!((index, &only), (4, &records));
+    assert!(only.try_into_mut().is_ok());
+    assert_eq!((view.next_partition(), view.next_topic()), (None, None));
+}
+
+#[test]
+fn view_refuses_exactly_the_requests_that_exceed_a_limit() {
+    let records = batch(Codec::None, b"v");
+    let (longest, too_long) = ("t".repeat(NAME_BYTES_MAX), "t".repeat(NAME_BYTES_MAX + 1));
+    let in_transaction = |id: &str| ProduceRequest {
+        transactional_id: Some(text(id)),
+        ..request(&[], &records)
     };
-    assert!(is_small(&[("t", &[0, 1, 2])]));
-    assert!(!is_small(&[("t", &[0, 1]), ("u", &[0])]));
-    let long = "t".repeat(corelog_wire::NAME_BYTES_MAX + 1);
-    assert!(!is_small(&[(&long, &[])]));
+    for (produce, is_valid) in [
+        (request(&[("t", &[0, 1, 2])], &records), true),
+        (request(&[("t", &[0, 1]), ("u", &[0])], &records), false),
+        (request(&[(&longest, &[])], &records), true),
+        (request(&[(&too_long, &[])], &records), false),
+        (in_transaction(&longest), true),
+        (in_transaction(&too_long), false),
+    ] {
+        let size = measure(ApiKey::Produce, 9, body(&produce, 9), 4).unwrap();
+        assert_eq!(size.exceeded.is_none(), is_valid);
+        let view = ProduceView::new(body(&produce, 9), 9, 4);
+        assert_eq!(
+            view.ok().map(|view| view.topics + view.partitions),
+            is_valid.then_some(size.entries)
+        );
+    }
 }
 
 #[test]
 fn topics_and_partitions_keep_their_order_by_name_and_by_id() {
     let records = batch(Codec::None, b"v");
-    let mut produce = request(&[("b", &[2, 0]), ("a", &[1])], &records);
-    let plan = ProducePlan::decode(body(&produce, 3), 3).unwrap();
-    assert_eq!(
-        plan.topics,
-        [TopicKey::Name(text("b")), TopicKey::Name(text("a"))]
-    );
-    let indexes: Vec<(usize, i32)> = plan
-        .partitions
-        .iter()
-        .map(|partition| (partition.topic, partition.index))
-        .collect();
-    assert_eq!(indexes, [(0, 2), (0, 0), (1, 1)]);
+    let mut produce = request(&[("b", &[2, 0]), ("empty", &[]), ("a", &[1])], &records);
+    let name = |name| TopicKey::Name(text(name));
+    for version in [3, 9] {
+        assert_eq!(
+            partitions(&produce, version),
+            [(name("b"), 2), (name("b"), 0), (name("a"), 1)]
+        );
+    }
 
     for (topic, id) in produce.topic_data.iter_mut().zip(1..) {
         topic.name = text("");
         topic.topic_id = Uuid([id; 16]);
     }
-    let plan = ProducePlan::decode(body(&produce, 13), 13).unwrap();
-    assert_eq!(
-        plan.topics.iter().map(TopicKey::id).collect::<Vec<_>>(),
-        [Uuid([1; 16]), Uuid([2; 16])]
-    );
+    let ids = Vec::from_iter(partitions(&produce, 13).iter().map(|(topic, _)| topic.id()));
+    assert_eq!(ids, [Uuid([1; 16]), Uuid([1; 16]), Uuid([3; 16])]);
 }
 
 #[test]
 fn acks_1_raises_timeout_to_minimum() {
-    let records = batch(Codec::None, b"v");
-    let mut produce = request(&[("t", &[0])], &records);
-    assert_eq!(
-        ProducePlan::decode(body(&produce, 7), 7)
-            .unwrap()
-            .timeout_ms,
-        1_500
-    );
-    produce.acks = 1;
-    assert_eq!(
-        ProducePlan::decode(body(&produce, 7), 7)
-            .unwrap()
-            .timeout_ms,
-        30_000
-    );
-    produce.acks = -1;
-    produce.timeout_ms = -5;
-    assert_eq!(
-        ProducePlan::decode(body(&produce, 7), 7)
-            .unwrap()
-            .timeout_ms,
-        30_000
-    );
+    assert_eq!(effective_timeout_ms(-1, 1_500), 1_500);
+    assert_eq!(effective_timeout_ms(1, 1_500), 30_000);
+    assert_eq!(effective_timeout_ms(-1, -5), 30_000);
 }
 
 #[test]
@@ -194,28 +197,50 @@ fn overload_maps_to_retriable_error() {
 }
 
 #[test]
-fn leader_hint_lists_endpoint_once() {
+fn response_matches_its_schema_and_lists_an_endpoint_once() {
     let node = Node {
         id: 3,
         host: text("h"),
         port: 1,
         rack: text("a"),
     };
-    let topics = [TopicKey::Name(text("a")), TopicKey::Name(text("b"))];
-    let mut builder = ResponseBuilder::new(&topics, 2);
-    for (topic, index) in [(0, 0), (1, 7)] {
-        let error = partition_error(index, &PublishRejection::from(Rejection::NotLeader));
-        builder.add_error(topic, error, Some((node.clone(), 8)));
+    let versions = ApiKey::Produce.versions();
+    for version in versions.supported_min..=versions.max {
+        let mut builder = ResponseBuilder::new(5, version, 2);
+        for (name, index) in [("a", 0), ("b", 7)] {
+            let topic = TopicKey::new(&text(name), Uuid([index as u8; 16]), version >= 13);
+            builder.start_topic(&topic, 2);
+            builder.add(&partition_success(1, &publish_result()));
+            let error = partition_error(index, &PublishRejection::from(Rejection::NotLeader));
+            builder.add_error(&topic, error, Some((node.clone(), 8)));
+        }
+        let encoded = builder.finish(20).unwrap();
+        assert_eq!(
+            encoded.first_error_code(),
+            Some(ErrorCode::NOT_LEADER_OR_FOLLOWER)
+        );
+        let frame = encoded.into_bytes();
+        let (_, response) =
+            decode_response::<ProduceRequest>(frame.slice(4..), version, DecodeLimits::RESPONSE)
+                .unwrap();
+        assert_eq!(
+            encode_response(5, version, &response).unwrap().into_bytes(),
+            frame
+        );
+        assert_eq!(response.throttle_time_ms, 20);
+        let [stored, failed] = &response.responses[1].partition_responses[..] else {
+            panic!("{response:?}")
+        };
+        assert_eq!((stored.base_offset, failed.index), (44, 7));
+        if version >= 10 {
+            assert_eq!(response.node_endpoints.len(), 1);
+            assert_eq!(
+                (
+                    failed.current_leader.leader_id,
+                    failed.current_leader.leader_epoch
+                ),
+                (3, 8)
+            );
+        }
     }
-    let response = builder.response();
-    assert_eq!(response.node_endpoints.len(), 1);
-    let last = &response.responses[1].partition_responses[0];
-    assert_eq!(
-        (
-            last.index,
-            last.current_leader.leader_id,
-            last.current_leader.leader_epoch
-        ),
-        (7, 3, 8)
-    );
 }

@@ -45,6 +45,7 @@ impl Reader {
     }
 
     /// Returns the unread bytes without copying.
+    #[inline]
     pub fn into_rest(mut self) -> Bytes {
         self.bytes.truncate(self.end);
         bytes::Buf::advance(&mut self.bytes, self.position);
@@ -239,12 +240,6 @@ impl Reader {
         };
         let start = self.advance(length)?;
         Ok(Some(start..start + length))
-    }
-
-    /// Returns the bytes of a range from [`Reader::skip_nullable_bytes`].
-    #[inline]
-    pub(crate) fn slice(&self, range: Range<usize>) -> Bytes {
-        self.bytes.slice(range)
     }
 
     /// Reads the length of an array whose elements take at least `element_bytes_min` bytes each.

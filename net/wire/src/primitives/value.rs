@@ -85,6 +85,7 @@ impl Value for ErrorCode {
         reader.read_i16().map(Self)
     }
 
+    #[inline]
     fn write(&self, writer: &mut Writer, _: Encoding, _: bool) {
         if !self.is_none() {
             writer.first_error_code.get_or_insert(*self);

@@ -40,13 +40,14 @@ impl Writer {
     }
 
     /// Creates a writer for a frame. [`Writer::finish`] fills in the length prefix.
+    #[inline]
     pub fn frame() -> Self {
         let mut writer = Self {
             buffer: Vec::with_capacity(FRAME_RESERVE_BYTES),
             framed: true,
             ..Self::default()
         };
-        writer.buffer.resize(FRAME_LENGTH_BYTES, 0);
+        writer.buffer.extend_from_slice(&[0; FRAME_LENGTH_BYTES]);
         writer
     }
 
@@ -60,6 +61,7 @@ impl Writer {
     /// # Errors
     /// The first recorded error, or [`EncodeError::LengthOverflow`] if the frame is too long for
     /// its length prefix.
+    #[inline]
     pub fn finish(mut self) -> Result<EncodedBytes, EncodeError> {
         let bytes_len = self.buffer.len() + self.spliced_bytes;
         if self.framed {
@@ -71,28 +73,9 @@ impl Writer {
         if let Some(error) = self.error {
             return Err(error);
         }
-        let buffer = Bytes::from(self.buffer);
-        if self.splices.is_empty() {
-            return Ok(EncodedBytes {
-                chunks: vec![buffer],
-                bytes_len,
-                first_error_code: self.first_error_code,
-            });
-        }
-        let mut chunks = Vec::with_capacity(self.splices.len() * 2 + 1);
-        let mut written = 0;
-        for (position, chunk) in self.splices {
-            if position > written {
-                chunks.push(buffer.slice(written..position));
-                written = position;
-            }
-            chunks.push(chunk);
-        }
-        if written < buffer.len() {
-            chunks.push(buffer.slice(written..));
-        }
         Ok(EncodedBytes {
-            chunks,
+            fields: self.buffer,
+            splices: self.splices,
             bytes_len,
             first_error_code: self.first_error_code,
         })
@@ -159,6 +142,7 @@ impl Writer {
         self.buffer.push(rest as u8);
     }
 
+    #[inline]
     fn length_i32(&mut self, length: usize) -> i32 {
         i32::try_from(length).unwrap_or_else(|_| {
             self.reject(EncodeError::LengthOverflow { length });
@@ -167,6 +151,7 @@ impl Writer {
     }
 
     /// Writes the length of an array or byte field. `None` encodes null.
+    #[inline]
     pub fn write_length(&mut self, length: Option<usize>, flexible: bool) {
         match (length, flexible) {
             (None, true) => self.write_uvarint(0),
@@ -262,11 +247,12 @@ fn uvarint_bytes(value: u32) -> ([u8; 5], usize) {
     (bytes, length)
 }
 
-/// An encoded message as a sequence of chunks to send in order. Encoded fields are interleaved with
-/// shared record batches.
+/// An encoded message. It shares its record batches with their source.
 #[derive(Debug, Clone)]
 pub struct EncodedBytes {
-    chunks: Vec<Bytes>,
+    fields: Vec<u8>,
+    /// The record batches, each with its position in `fields`.
+    splices: Vec<(usize, Bytes)>,
     bytes_len: usize,
     first_error_code: Option<ErrorCode>,
 }
@@ -278,15 +264,28 @@ impl EncodedBytes {
         self.first_error_code
     }
 
-    /// Returns the chunks. A chunk is empty only if the entire message is empty.
-    pub fn chunks(&self) -> &[Bytes] {
-        &self.chunks
+    /// The whole message, unless it has record batches.
+    #[inline]
+    pub fn as_contiguous(&self) -> Option<&[u8]> {
+        self.splices.is_empty().then_some(&self.fields)
     }
 
-    /// Converts the message into its chunks.
-    #[inline]
+    /// Converts the message into chunks to send in order. None of them is empty.
     pub fn into_chunks(self) -> Vec<Bytes> {
-        self.chunks
+        let fields = Bytes::from(self.fields);
+        let mut chunks = Vec::with_capacity(self.splices.len() * 2 + 1);
+        let mut written = 0;
+        for (position, chunk) in self.splices {
+            if position > written {
+                chunks.push(fields.slice(written..position));
+                written = position;
+            }
+            chunks.push(chunk);
+        }
+        if written < fields.len() {
+            chunks.push(fields.slice(written..));
+        }
+        chunks
     }
 
     /// Total size in bytes.
@@ -295,11 +294,12 @@ impl EncodedBytes {
         self.bytes_len
     }
 
-    /// Converts the message into one contiguous buffer. Copies only if there are multiple chunks.
-    pub fn into_bytes(mut self) -> Bytes {
-        match self.chunks.len() {
-            1 => self.chunks.pop().unwrap_or_default(),
-            _ => self.chunks.concat().into(),
+    /// Converts the message into one contiguous buffer. Copies only if it has record batches.
+    pub fn into_bytes(self) -> Bytes {
+        if self.splices.is_empty() {
+            self.fields.into()
+        } else {
+            self.into_chunks().concat().into()
         }
     }
 }

@@ -165,16 +165,13 @@ fn encoding_and_decoding_do_not_copy_records() {
         ..Default::default()
     };
     let encoded = frame::encode_response(1, 12, &response).unwrap();
-    let sent: Vec<_> = encoded
-        .chunks()
-        .iter()
-        .map(|chunk| chunk.as_ptr())
-        .collect();
+    let parts = encoded.clone().into_chunks();
+    let sent: Vec<_> = parts.iter().map(|chunk| chunk.as_ptr()).collect();
     for chunk in &chunks {
         assert!(sent.contains(&chunk.as_ptr()));
     }
     assert_eq!(
-        encoded.chunks().len(),
+        parts.len(),
         6,
         "expected fields, two record chunks, fields, one record chunk, fields"
     );

@@ -114,6 +114,10 @@ impl Session {
         current.as_ref().map(|(login, _)| Rc::clone(&login.user))
     }
 
+    pub(crate) fn has_user(&self) -> bool {
+        self.current.borrow().is_some()
+    }
+
     /// Checks that credentials may be sent on this connection.
     pub(crate) fn check_transport(&self) -> Result<(), AuthError> {
         let is_allowed = self.is_tls.get()

@@ -29,21 +29,28 @@ const READ_DIVISOR: usize = 8 * DESCRIPTION_DIVISOR;
 /// The most of those reads that one request has in progress.
 const CONCURRENT_READS_MAX: usize = 4;
 
-/// The context of one Kafka request.
-#[derive(Clone)]
-pub(crate) struct Call {
+/// What all requests of a connection have in common.
+pub(crate) struct Caller {
     /// The core that serves the connection.
     pub shard: Rc<Shard>,
     /// Performs operations on behalf of the client.
     pub service: Service,
-    /// When the first bytes of the request were read, plus its wait for the tenant's quotas.
-    pub arrived_at: corelog_engine::time::Monotonic,
     /// The client's address.
     pub peer: SocketAddr,
     /// Whether the connection uses TLS.
     pub is_tls: bool,
     /// How brokers and cores map to Kafka nodes on this connection.
     pub addressing: Addressing,
+    /// The memory for the part of a response that its request does not cover.
+    pub response_memory: ResponseMemory,
+}
+
+/// The context of one Kafka request. It dereferences to its [`Caller`].
+#[derive(Clone)]
+pub(crate) struct Call {
+    pub caller: Rc<Caller>,
+    /// When the first bytes of the request were read, plus its wait for the tenant's quotas.
+    pub arrived_at: corelog_engine::time::Monotonic,
     /// The API version of the request.
     pub version: i16,
     /// Echoed in the response header.
@@ -54,8 +61,14 @@ pub(crate) struct Call {
     pub throttle: Throttle,
     /// The size of the response that the reservations of the request cover, in bytes.
     pub covered_bytes: usize,
-    /// The memory for the rest of the response.
-    pub response_memory: Rc<ResponseMemory>,
+}
+
+impl std::ops::Deref for Call {
+    type Target = Caller;
+
+    fn deref(&self) -> &Caller {
+        &self.caller
+    }
 }
 
 /// The action that the writer task takes for a completed request.
@@ -71,13 +84,18 @@ pub(crate) enum ResponseAction {
 /// A handler's immediate or deferred result. Responses are sent in request order.
 pub(crate) enum Pending {
     /// The result is available.
-    Ready(ResponseAction),
+    Ready(Box<ResponseAction>),
     /// The result is produced by a future, which is first polled after all earlier responses are
     /// sent.
     Deferred(Pin<Box<dyn Future<Output = ResponseAction>>>),
 }
 
 impl Pending {
+    /// Wraps an available result.
+    pub fn ready(action: ResponseAction) -> Self {
+        Self::Ready(Box::new(action))
+    }
+
     /// Wraps a future that produces the result.
     pub fn deferred(response: impl Future<Output = ResponseAction> + 'static) -> Self {
         Self::Deferred(Box::pin(response))
@@ -103,7 +121,7 @@ impl<R: corelog_wire::Response> ErasedResponse for R {
     }
 }
 
-/// The reason a connection was closed.
+/// The reason a connection was closed. It is small, because every step of a request returns it.
 #[derive(Debug)]
 pub(crate) enum Disconnect {
     /// The client closed the connection.
@@ -117,32 +135,32 @@ pub(crate) enum Disconnect {
     /// Socket I/O failed.
     Io(std::io::Error),
     /// The frame length is invalid.
-    Frame(FrameError),
+    Frame(Box<FrameError>),
     /// The request header is malformed, or its API key or version is unsupported.
-    Header(HeaderError),
+    Header(Box<HeaderError>),
     /// The request body is malformed.
-    Body(DecodeError),
+    Body(Box<DecodeError>),
     /// The request exceeds a limit, and no response can report that.
-    Limit(Limit),
+    Limit(Box<Limit>),
     /// A SASL request arrived outside an exchange.
     UnexpectedApi(ApiKey),
     /// The client failed to authenticate.
-    Authentication(AuthError),
+    Authentication(Box<AuthError>),
     /// A frame of this many bytes exceeds the core's memory budget.
     TooLarge(usize),
     /// A data request arrived on a connection above the connection limit.
     ConnectionLimit,
     /// The tenant has reached its `connections` quota.
-    ConnectionQuota(Rejection),
+    ConnectionQuota(Box<Rejection>),
     /// A Produce request with `acks=0` was rejected. Closing the connection is the protocol's only
     /// way to signal this.
-    Acks0Rejected(Rejection),
+    Acks0Rejected(Box<Rejection>),
     /// The control lease has ended. No error code is retriable in every API, but a closed connection is.
     StaleCredentials,
     /// The credentials of the session were revoked.
     Revoked,
     /// A response could not be encoded.
-    Encode(corelog_wire::EncodeError),
+    Encode(Box<corelog_wire::EncodeError>),
     /// A topic that the client publishes to has had a cutover. The end of the connection makes it refresh its metadata.
     Cutover,
     /// The broker is shutting down.
@@ -152,10 +170,13 @@ pub(crate) enum Disconnect {
 impl Disconnect {
     /// The API key of the request, if the broker does not support that API or its version.
     pub fn unsupported_api_key(&self) -> Option<i16> {
-        match self {
-            Self::Header(HeaderError::UnknownApiKey { api_key, .. }) => Some(*api_key),
-            Self::Header(HeaderError::UnsupportedVersion { api, .. }) => Some(api.code()),
-            _ => None,
+        let Self::Header(error) = self else {
+            return None;
+        };
+        match **error {
+            HeaderError::UnknownApiKey { api_key, .. } => Some(api_key),
+            HeaderError::UnsupportedVersion { api, .. } => Some(api.code()),
+            HeaderError::Malformed(_) => None,
         }
     }
 
@@ -163,7 +184,9 @@ impl Disconnect {
     pub fn metric_reason(&self) -> Option<CloseReason> {
         Some(match self {
             Self::Frame(_) | Self::TooLarge(_) | Self::Limit(_) => CloseReason::TooLarge,
-            Self::Header(HeaderError::Malformed(_)) => CloseReason::Header,
+            Self::Header(error) if matches!(**error, HeaderError::Malformed(_)) => {
+                CloseReason::Header
+            }
             Self::Header(_) | Self::UnexpectedApi(_) => CloseReason::Unsupported,
             Self::Body(_) => CloseReason::Body,
             Self::SlowSender => CloseReason::SlowSender,
@@ -197,13 +220,25 @@ impl From<std::io::Error> for Disconnect {
 
 impl From<AuthError> for Disconnect {
     fn from(error: AuthError) -> Self {
-        Self::Authentication(error)
+        Self::Authentication(error.into())
     }
 }
 
 impl From<DecodeError> for Disconnect {
     fn from(error: DecodeError) -> Self {
-        Self::Body(error)
+        Self::Body(error.into())
+    }
+}
+
+impl From<HeaderError> for Disconnect {
+    fn from(error: HeaderError) -> Self {
+        Self::Header(error.into())
+    }
+}
+
+impl From<corelog_wire::EncodeError> for Disconnect {
+    fn from(error: corelog_wire::EncodeError) -> Self {
+        Self::Encode(error.into())
     }
 }
 
@@ -357,7 +392,8 @@ impl Call {
         self.send_encoded(R::API, encoded, reservation)
     }
 
-    fn send_encoded(
+    /// Sends an encoded response, unless it has an error and the session has ended.
+    pub fn send_encoded(
         &self,
         api: ApiKey,
         encoded: Result<EncodedBytes, corelog_wire::EncodeError>,
@@ -377,14 +413,14 @@ impl Call {
             }
             Err(error) => {
                 tracing::warn!(%error, version = self.version, "failed to encode response");
-                ResponseAction::Close(Disconnect::Encode(error))
+                ResponseAction::Close(error.into())
             }
         }
     }
 
     /// Encodes `response` as an immediate result.
     pub fn ready<R: corelog_wire::Response>(&self, response: &R) -> Pending {
-        Pending::Ready(self.respond(response))
+        Pending::ready(self.respond(response))
     }
 
     /// Encodes the output of `response` as a deferred result.

@@ -51,13 +51,13 @@ impl ClientLibrary {
 
     /// Infers the default partitioner of an unidentified library from its first produce request. Older versions of sarama
     /// do not send their software name.
-    pub fn observe_client_id(&self, client_id: Option<&WireString>) {
+    pub fn observe_client_id(&self, client_id: Option<WireString>) {
         if self.has_client_id.replace(true) {
             return;
         }
         if self.default_hash.get().is_none() {
             self.default_hash
-                .set(client_id.and_then(|id| KeyHash::default_of(id)));
+                .set(client_id.and_then(|id| KeyHash::default_of(&id)));
         }
         if self.kind() == Kind::Unidentified && self.default_hash.get().is_some() {
             self.kind.set(Kind::Impatient);

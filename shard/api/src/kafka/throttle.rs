@@ -52,11 +52,12 @@ impl ConnectionThrottle {
         admitted.map_err(|reason| {
             let tenant = &service.principal().tenant;
             tracing::warn!(tenant, %reason, "closed a Kafka connection");
-            Disconnect::ConnectionQuota(reason)
+            Disconnect::ConnectionQuota(reason.into())
         })
     }
 
     /// Waits until a request of `bytes` may be read. It starts at `now`.
+    #[inline(always)]
     pub async fn admit<'a>(
         &self,
         service: &'a Service,

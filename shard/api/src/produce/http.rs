@@ -23,7 +23,7 @@ use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::{clock, sleep};
 use hyper::header::CONTENT_TYPE;
 
-use super::service::{Produce, WritableTopic};
+use super::service::{Produce, ProduceTarget, WritableTopic};
 use crate::http::context::{
     QUOTA_DELAY_MS_MAX, RequestContext, body_work, entry_work, next_request_number,
     offload_if_large,
@@ -297,6 +297,11 @@ async fn send(
         let round = Vec::from_iter(unsent.extract_if(.., is_next));
         // Submit all batches, which fixes their order in each partition, before awaiting any response.
         let mut pending = Vec::with_capacity(round.len());
+        let target = ProduceTarget::find(service, topic).map(|target| {
+            target
+                .routed_by(planned.routing.clone())
+                .allow_codec_overhead()
+        });
         for &index in &round {
             consume_budget().await;
             // Move the buffer instead of cloning it: with a single owner, the base offset and epoch are
@@ -304,29 +309,25 @@ async fn send(
             let bytes = std::mem::take(&mut batches[index].bytes);
             let follows_rejected = repeated.contains(&batches[index].partition)
                 && BatchHeader::parse(&bytes).is_ok_and(|header| header.base_sequence > 0);
-            pending.push(
-                match produce.target(topic, batches[index].partition.get()) {
-                    // The next leader would store it ahead of an earlier batch that the previous one rejects.
-                    Ok(_) if leaders.is_outdated(index) => Err(Rejection::NotLeader.into()),
-                    Ok(target) => {
-                        let target = target.routed_by(planned.routing.clone());
-                        produce
-                            .submit(&target.allow_codec_overhead(), bytes, follows_rejected)
-                            .await
-                    }
-                    // The topic was deleted during the wait, and the client knows it by name.
-                    Err(Rejection::UnknownTopicId) => {
-                        Err(Rejection::UnknownTopicOrPartition.into())
-                    }
-                    Err(rejection) => Err(rejection.into()),
-                },
-            );
+            pending.push(match &target {
+                // The next leader would store it ahead of an earlier batch that the previous one rejects.
+                Ok(_) if leaders.is_outdated(index) => Err(Rejection::NotLeader.into()),
+                Ok(target) => {
+                    produce
+                        .submit(target, batches[index].partition, bytes, follows_rejected)
+                        .await
+                }
+                // The topic was deleted during the wait, and the client knows it by name.
+                Err(Rejection::UnknownTopicId) => Err(Rejection::UnknownTopicOrPartition.into()),
+                Err(rejection) => Err((*rejection).into()),
+            });
         }
         produce.dispatch().await;
+        produce.until_answered().await;
         for (index, pending) in round.into_iter().zip(pending) {
             consume_budget().await;
-            let outcome = async { produce.result(pending?).await }.await;
-            let outcome = outcome.map_err(|error| error.rejection);
+            let pending = pending.map_err(|error| error.rejection);
+            let outcome = pending.and_then(|pending| produce.result(pending).cloned());
             if let Some(rejection) = error_of_successors(&outcome, planned) {
                 let follows =
                     |other: &mut usize| batches[*other].partition == batches[index].partition;

@@ -1,11 +1,13 @@
 //! Produce.
 
+mod known_topics;
+
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use bytes::Bytes;
 use corelog_batch::BatchError;
 use corelog_engine::batch_validation::{InvalidRecords, PublishRejection};
+use corelog_engine::ids::TopicId;
 use corelog_engine::intake::LARGE_PUBLISH_BYTES;
 use corelog_engine::producer::ConnectionOrder;
 use corelog_engine::rejection::Rejection;
@@ -13,13 +15,15 @@ use corelog_engine::request::Published;
 use corelog_engine::time::Monotonic;
 use corelog_net::kafka::TopicKey;
 use corelog_net::kafka::produce::{
-    ProducePlan, ResponseBuilder, check_records, partition_error, partition_success, record_errors,
+    ResponseBuilder, check_records, effective_timeout_ms, partition_error, partition_success,
+    record_errors, transaction,
 };
 use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::{clock, end_stage};
-use corelog_wire::ErrorCode;
+use corelog_wire::{ApiKey, ErrorCode, ProduceView};
 
-use super::service::{Produce, ProduceTarget};
+use self::known_topics::{KnownTopic, KnownTopics};
+use super::service::{PendingPublish, Produce};
 use crate::cluster::kafka::failover::{current_leader, wait_for_leader};
 use crate::counters::Counter;
 use crate::kafka::call::{Call, Disconnect, Pending, ResponseAction};
@@ -32,11 +36,21 @@ const LEADER_TAGS_FROM: i16 = 10;
 /// The version that reports a partition outside the transaction as TRANSACTION_ABORTABLE. Later ones add it (KIP-890).
 const ABORTABLE_VERSION: i16 = 11;
 
+/// What a connection keeps between its Produce requests.
+#[derive(Default)]
+pub(crate) struct ProducerState {
+    /// Batches rejected before they reached the core that owns their partition.
+    order: RefCell<ConnectionOrder<(TopicKey, i32)>>,
+    topics: RefCell<KnownTopics>,
+}
+
 /// The entry of one partition in a request.
-#[derive(Clone, Copy)]
 struct Entry {
-    topic: usize,
+    topic: Rc<KnownTopic>,
     index: i32,
+    /// The number of the topic's consecutive entries if this is their first, and otherwise zero.
+    topic_entries: usize,
+    outcome: Result<PendingPublish, Box<Failure>>,
     /// Whether the topic is ordered and the batch has no sequence number, so that a later batch could overtake its retry.
     may_reorder: bool,
     /// Whether the response is an error that makes the producer refresh its metadata, unless the batch fails anyway.
@@ -49,150 +63,199 @@ struct Failure {
     invalid_records: Option<Box<InvalidRecords>>,
 }
 
-/// A request whose batches are dispatched.
-struct Started {
+/// A Produce request. Its partitions succeed or fail independently. A success means that the topic's durability level was
+/// reached, regardless of `acks`.
+pub(crate) struct Publishing {
     call: Call,
     refresh: Rc<Refresh>,
-    acks: i16,
-    topics: Vec<TopicKey>,
     received_at: Monotonic,
+    admitted: Result<Produce, Rejection>,
+    /// Whether the request is refused to make the producer refresh its metadata.
+    is_refused: bool,
+    entries: Vec<Entry>,
+    /// The number of topics in `entries`.
+    topics: usize,
+    /// It keeps a frame with several batches shared. The log would otherwise take the frame over for the last batch, and keep
+    /// all of it in the cache.
+    request: ProduceView,
 }
 
-/// Publishes to each partition independently. A successful response means that the topic's
-/// durability level was reached, regardless of `acks`. `frame` is kept until then.
-pub(crate) async fn produce(
-    order: &RefCell<ConnectionOrder<(TopicKey, i32)>>,
-    refresh: &Rc<Refresh>,
-    call: Call,
-    mut plan: ProducePlan,
-    frame: Option<Bytes>,
-) -> Pending {
-    let received_at = clock::monotonic();
-    let library = &refresh.library;
-    let has_topic = |id| {
-        let mut keys = plan.topics.iter();
-        call.service.catalog(|catalog| {
-            keys.any(|key| (catalog.unaudited().topic(key)).is_ok_and(|topic| topic.id == id))
-        })
-    };
-    let is_refused = refresh.on_produce(plan.acks, has_topic);
-    let mut admitted = if is_refused {
-        Err(Rejection::NotLeader)
-    } else {
-        admit(&call, &mut plan, received_at)
-    };
-    let ProducePlan {
-        acks,
-        topics,
-        partitions,
-        ..
-    } = plan;
-    let mut submitted = Vec::with_capacity(partitions.len());
-    // The last topic that was authorized, and one of its partitions.
-    let mut authorized: Option<(usize, ProduceTarget)> = None;
-    for planned in partitions {
-        consume_budget().await;
-        let (topic, index) = (planned.topic, planned.index);
-        let key = &topics[topic];
-        let order_key = || (key.clone(), index);
-        let submission = order
-            .borrow()
-            .begin(order_key, &planned.records, received_at);
-        let is_idempotent = submission.is_idempotent();
-        let mut entry = Entry {
-            topic,
-            index,
-            may_reorder: false,
-            prompts_refresh: is_refused,
-        };
-        let outcome = 'submit: {
-            let produce = match &mut admitted {
-                Ok(produce) => produce,
-                Err(rejection) => break 'submit Err(Failure::of(*rejection)),
-            };
-            let is_known = |(known, target): &mut (usize, ProduceTarget)| {
-                *known == topic && target.select(index)
-            };
-            let is_known = authorized.as_mut().is_some_and(is_known);
-            let target = match &mut authorized {
-                Some((_, target)) if is_known => target,
-                unknown => match produce.target(key, index) {
-                    Ok(target) => &mut unknown.insert((topic, target)).1,
-                    Err(rejection) => break 'submit Err(Failure::of(rejection)),
-                },
-            };
-            target.set_library(library.default_hash(), library.grace_ms());
-            entry.may_reorder = target.is_ordered() && !is_idempotent;
-            if let Err(rejection) = check_records(&planned.records, call.version) {
-                break 'submit Err(Failure::of(rejection));
+impl Publishing {
+    /// Performs the checks that apply to the whole request.
+    pub fn new(call: Call, refresh: &Rc<Refresh>, request: ProduceView) -> Box<Self> {
+        let received_at = clock::resumed_at();
+        let is_refused =
+            refresh.on_produce(request.acks, |id| has_topic(&call, request.clone(), id));
+        let mut this = Box::new(Self {
+            entries: Vec::with_capacity(request.partitions),
+            admitted: admit(&call, &request, is_refused, received_at),
+            call,
+            refresh: Rc::clone(refresh),
+            received_at,
+            is_refused,
+            topics: 0,
+            request,
+        });
+        if let Ok(produce) = &mut this.admitted {
+            produce.list_invalid_records();
+            produce.set_library(refresh.library.default_hash(), refresh.library.grace_ms());
+            if let Some(id) = &this.request.transactional_id
+                && let Err(rejection) = produce.set_transaction(transaction(id, this.call.version))
+            {
+                this.admitted = Err(rejection);
             }
-            // The request is now decoded and authorized, and its batches remain.
-            if submitted.is_empty() && call.covered_bytes < 2 * LARGE_PUBLISH_BYTES {
-                end_stage().await;
-            }
-            let outcome = produce
-                .submit(target, planned.records, submission.follows_rejected)
-                .await;
-            if let Some((id, check)) = produce.take_key_check() {
-                let is_reminded = refresh.on_batch(id, check, is_idempotent, &call.shard);
-                entry.prompts_refresh |= is_reminded && outcome.is_ok();
-            }
-            outcome.map_err(|error| {
-                let invalid_records = produce.take_invalid_records();
-                Box::new(Failure {
-                    error,
-                    invalid_records,
-                })
-            })
-        };
-        let rejection = outcome
-            .as_ref()
-            .err()
-            .map(|failure| failure.error.rejection);
-        // The leader never sees a batch that is rejected here, so the producer's later batches must tell it that one is
-        // missing.
-        order.borrow_mut().finish(order_key, submission, rejection);
-        submitted.push((entry, outcome));
+        }
+        this
     }
-    if let Ok(produce) = &mut admitted {
-        produce.dispatch().await;
-    }
-    let started = Started {
-        call,
-        refresh: Rc::clone(refresh),
-        acks,
-        topics,
-        received_at,
-    };
-    Pending::deferred(async move {
-        let _frame = &frame;
-        let mut response = ResponseBuilder::new(&started.topics, submitted.len());
-        let mut first_rejection = None;
-        for (entry, outcome) in submitted {
-            consume_budget().await;
-            let outcome = match (outcome, &mut admitted) {
-                (Ok(pending), Ok(produce)) => produce.result(pending).await.map_err(Failure::of),
-                (Err(failure), _) => Err(failure),
-                (Ok(_), Err(_)) => unreachable!("a rejected request has submitted a batch"),
+
+    /// Validates the batches, and queues them in order on the cores of their partitions.
+    #[inline(always)]
+    pub async fn submit(&mut self, producer: &ProducerState) {
+        // The request is now decoded and admitted, and its batches remain.
+        if self.call.covered_bytes < 2 * LARGE_PUBLISH_BYTES {
+            end_stage().await;
+        }
+        let mut first = 0;
+        while let Some(topic) = self.request.next_topic() {
+            let topic = match self.admitted {
+                Ok(_) => producer.topics.borrow_mut().find(&self.call, topic),
+                Err(rejection) => Rc::new(KnownTopic {
+                    key: topic.into(),
+                    target: Err(rejection),
+                }),
             };
-            match outcome {
-                Ok(stored) if entry.prompts_refresh => {
-                    started.add_reminder(&mut response, entry, &stored)
-                }
-                Ok(stored) => response.add(entry.topic, partition_success(entry.index, &stored)),
-                Err(failure) => {
+            // A response lists a topic once for consecutive entries.
+            if self
+                .entries
+                .last()
+                .is_none_or(|last| !Rc::ptr_eq(&last.topic, &topic))
+            {
+                self.topics += 1;
+                first = self.entries.len();
+            }
+            while let Some((index, records)) = self.request.next_partition() {
+                consume_budget().await;
+                let order_key = || (topic.key.clone(), index);
+                let submission =
+                    producer
+                        .order
+                        .borrow()
+                        .begin(order_key, &records, self.received_at);
+                let is_idempotent = submission.is_idempotent();
+                let mut prompts_refresh = self.is_refused;
+                let outcome = 'submit: {
+                    let (produce, target) = match (&mut self.admitted, &topic.target) {
+                        (Ok(produce), Ok(target)) => (produce, target),
+                        (&mut Err(rejection), _) | (_, &Err(rejection)) => {
+                            break 'submit Err(Failure::of(rejection));
+                        }
+                    };
+                    let checked =
+                        |partition| check_records(&records, self.call.version).map(|()| partition);
+                    let partition = match target.partition(index).and_then(checked) {
+                        Ok(partition) => partition,
+                        Err(rejection) => break 'submit Err(Failure::of(rejection)),
+                    };
+                    let outcome = produce
+                        .submit(target, partition, records, submission.follows_rejected)
+                        .await;
+                    if let Some((id, check)) = produce.take_key_check() {
+                        let is_reminded =
+                            self.refresh
+                                .on_batch(id, check, is_idempotent, &self.call.shard);
+                        prompts_refresh |= is_reminded && outcome.is_ok();
+                    }
+                    outcome.map_err(|error| {
+                        Box::new(Failure {
+                            error,
+                            invalid_records: produce.take_invalid_records(),
+                        })
+                    })
+                };
+                let rejection = outcome
+                    .as_ref()
+                    .err()
+                    .map(|failure| failure.error.rejection);
+                // The leader never sees a batch that is rejected here, so the producer's later batches must tell it that one is
+                // missing.
+                producer
+                    .order
+                    .borrow_mut()
+                    .finish(order_key, submission, rejection);
+                self.entries.push(Entry {
+                    topic: Rc::clone(&topic),
+                    index,
+                    topic_entries: 0,
+                    outcome,
+                    may_reorder: !is_idempotent
+                        && topic
+                            .target
+                            .as_ref()
+                            .is_ok_and(|target| target.is_ordered()),
+                    prompts_refresh,
+                });
+            }
+            self.entries[first].topic_entries = self.entries.len() - first;
+        }
+        if let Ok(produce) = &mut self.admitted {
+            produce.dispatch().await;
+        }
+    }
+
+    /// The response, which must follow [`Self::submit`].
+    pub fn respond(mut self: Box<Self>) -> Pending {
+        Pending::deferred(async move {
+            if let Ok(produce) = &mut self.admitted {
+                produce.until_answered().await;
+            }
+            let call = &self.call;
+            let mut response = ResponseBuilder::new(call.correlation_id, call.version, self.topics);
+            let mut first_rejection = None;
+            for entry in &self.entries {
+                consume_budget().await;
+                if !self.add_success(&mut response, entry) {
                     // Boxing keeps the state of this rare case out of every request's future.
-                    let added = Box::pin(started.add_failure(&mut response, entry, *failure));
+                    let added = Box::pin(self.add_failure(&mut response, entry));
                     first_rejection = first_rejection.or(Some(added.await));
                 }
             }
+            match (self.request.acks, first_rejection) {
+                (0, None) => ResponseAction::NoResponse,
+                (0, Some(rejection)) => {
+                    ResponseAction::Close(Disconnect::Acks0Rejected(rejection.into()))
+                }
+                _ => call.send_encoded(
+                    ApiKey::Produce,
+                    response.finish(call.throttle.time_ms(&call.service)),
+                    None,
+                ),
+            }
+        })
+    }
+
+    /// The result of an entry, once the request is answered.
+    #[inline(always)]
+    fn result(&self, entry: &Entry) -> Result<&Published, PublishRejection> {
+        match (&entry.outcome, &self.admitted) {
+            (Ok(pending), Ok(produce)) => Ok(produce.result(*pending)?),
+            (Err(failure), _) => Err(failure.error),
+            (Ok(_), Err(_)) => unreachable!("a rejected request has submitted a batch"),
         }
-        match (started.acks, first_rejection) {
-            (0, None) => ResponseAction::NoResponse,
-            (0, Some(rejection)) => ResponseAction::Close(Disconnect::Acks0Rejected(rejection)),
-            _ => started.call.respond(response.response()),
+    }
+
+    /// Starts the topic of an entry if necessary, and adds its batch if that is stored. Returns whether it is.
+    #[inline(never)]
+    fn add_success(&self, response: &mut ResponseBuilder, entry: &Entry) -> bool {
+        if entry.topic_entries > 0 {
+            response.start_topic(&entry.topic.key, entry.topic_entries);
         }
-    })
+        match self.result(entry) {
+            Ok(stored) if entry.prompts_refresh => self.add_reminder(response, entry, stored),
+            Ok(stored) => response.add(&partition_success(entry.index, stored)),
+            Err(_) => return false,
+        }
+        true
+    }
 }
 
 impl Failure {
@@ -204,9 +267,33 @@ impl Failure {
     }
 }
 
-/// Performs the checks that apply to the whole request.
-fn admit(call: &Call, plan: &mut ProducePlan, now: Monotonic) -> Result<Produce, Rejection> {
-    if !(-1..=1).contains(&plan.acks) {
+fn has_topic(call: &Call, mut request: ProduceView, id: TopicId) -> bool {
+    call.service.catalog(|catalog| {
+        while let Some(key) = request.next_topic().map(TopicKey::from) {
+            if catalog
+                .unaudited()
+                .topic(&key)
+                .is_ok_and(|topic| topic.id == id)
+            {
+                return true;
+            }
+            while request.next_partition().is_some() {}
+        }
+        false
+    })
+}
+
+#[inline(always)]
+fn admit(
+    call: &Call,
+    request: &ProduceView,
+    is_refused: bool,
+    now: Monotonic,
+) -> Result<Produce, Rejection> {
+    if is_refused {
+        return Err(Rejection::NotLeader);
+    }
+    if !(-1..=1).contains(&request.acks) {
         return Err(Rejection::InvalidRequiredAcks);
     }
     // The records were discarded as they arrived, because the request exceeds the memory budget.
@@ -216,48 +303,41 @@ fn admit(call: &Call, plan: &mut ProducePlan, now: Monotonic) -> Result<Produce,
     if let Some(rejection) = call.throttle.rejection {
         return Err(call.service.meter().count(rejection));
     }
-    let mut produce =
-        call.service
-            .publisher()
-            .begin(call.arrived_at, now, plan.timeout_ms, plan.acks != -1)?;
-    if let Some(transaction) = plan.transaction.take() {
-        produce.set_transaction(transaction)?;
-    }
-    produce.list_invalid_records();
-    Ok(produce)
+    let timeout_ms = effective_timeout_ms(request.acks, request.timeout_ms);
+    call.service
+        .publisher()
+        .begin(call.arrived_at, now, timeout_ms, request.acks != -1)
 }
 
-impl Started {
+impl Publishing {
     /// Adds a stored batch with an error. Later batches cannot overtake it, and its retry succeeds as a duplicate.
     #[cold]
-    fn add_reminder(&self, response: &mut ResponseBuilder<'_>, entry: Entry, stored: &Published) {
+    fn add_reminder(&self, response: &mut ResponseBuilder, entry: &Entry, stored: &Published) {
         let mut partition = partition_success(entry.index, stored);
         partition.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER;
         self.count_error(partition.error_code);
-        response.add_error(entry.topic, partition, None);
+        response.add_error(&entry.topic.key, partition, None);
     }
 
     /// Adds a batch that has failed, and returns the reason.
-    async fn add_failure(
-        &self,
-        response: &mut ResponseBuilder<'_>,
-        entry: Entry,
-        failure: Failure,
-    ) -> Rejection {
+    async fn add_failure(&self, response: &mut ResponseBuilder, entry: &Entry) -> Rejection {
+        let Err(error) = self.result(entry) else {
+            unreachable!("a stored batch is reported as a failure")
+        };
         let Self { call, refresh, .. } = self;
-        let (key, index) = (&self.topics[entry.topic], entry.index);
-        let has_moved_key = failure.error.rejection == Rejection::WrongPartition;
-        let error = match failure.error.rejection {
+        let (key, index) = (&entry.topic.key, entry.index);
+        let has_moved_key = error.rejection == Rejection::WrongPartition;
+        let error = match error.rejection {
             // Clients retry a paused batch, and without a sequence number a later batch could be stored first. They do
             // not retry this error.
             Rejection::SlotPaused if entry.may_reorder => Rejection::WrongPartition.into(),
-            _ => failure.error,
+            _ => error,
         };
         let rejection = error.rejection;
         // A leader hint would spare the client the refresh.
         let has_leader_moved = rejection == Rejection::NotLeader && !entry.prompts_refresh;
         // With `acks=0`, only the end of the connection tells the client to move.
-        if has_leader_moved && self.acks != 0 {
+        if has_leader_moved && self.request.acks != 0 {
             wait_for_leader(call, key, index, self.received_at).await;
         }
         let needs_leader_hint = has_leader_moved
@@ -285,8 +365,10 @@ impl Started {
             );
             partition.error_message = Some(message.into());
         }
-        if let Some(invalid) = failure.invalid_records {
-            partition.record_errors = record_errors(&invalid);
+        if let Err(failure) = &entry.outcome
+            && let Some(invalid) = &failure.invalid_records
+        {
+            partition.record_errors = record_errors(invalid);
         }
         if partition.error_code == ErrorCode::INVALID_TXN_STATE && call.version == ABORTABLE_VERSION
         {
@@ -304,7 +386,7 @@ impl Started {
             }
         }
         self.count_error(partition.error_code);
-        response.add_error(entry.topic, partition, leader.flatten());
+        response.add_error(&entry.topic.key, partition, leader.flatten());
         rejection
     }
 

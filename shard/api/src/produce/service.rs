@@ -2,8 +2,7 @@
 //! request that one core owns travel in one message.
 //!
 //! Invariants:
-//! 1. A batch is decompressed only after its partition was authorized, and beyond its first slice only
-//!    with one of the core's validation permits. No request waits for a quota while it holds one.
+//! 1. A batch is decompressed only after its topic was authorized.
 //! 2. A batch counts toward the ingress quota with the largest of its size as received, its size as
 //!    stored and a fraction of its decompressed size. It pays for its growth before it is stored, or even if
 //!    it is invalid.
@@ -13,51 +12,41 @@
 //! 5. Each core receives the batches of a request in the order in which they were submitted. Once a group could not be
 //!    sent, no later one is sent to that core.
 
+mod target;
+mod validation;
+
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Poll, ready};
 
 use bytes::Bytes;
-use corelog_batch::KeyHash;
+use corelog_batch::{Compression, KeyHash};
 use corelog_engine::admission::RequestClass;
 use corelog_engine::batch_validation::{
-    BatchValidator, InvalidRecordLimit, InvalidRecords, Progress, PublishRejection, PublishRules,
-    VerifiedBatches,
+    InvalidRecordLimit, InvalidRecords, Progress, PublishRejection, PublishRules, VerifiedBatches,
 };
-use corelog_engine::catalog::{TopicRef, resolve_partition};
 use corelog_engine::ids::{PartitionId, PartitionIndex, Producer, TopicId};
 use corelog_engine::intake::{LARGE_PUBLISH_BYTES, is_group_full};
-use corelog_engine::limits::BATCH_BYTES_MAX;
 use corelog_engine::log::VerifiedBatch;
 use corelog_engine::metadata::slots::{KeyCheck, KeyRouting};
-use corelog_engine::metadata::{FeatureLevel, Image, TopicSettings};
+use corelog_engine::metadata::{FeatureLevel, Image};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::request::{Publish, PublishResults, Published, Request, Response};
+use corelog_engine::request::{GroupResult, Publish, Published, Request};
 use corelog_engine::share::Contract;
 use corelog_engine::tenant::{Action, TopicAccess, TransactionAccess};
-use corelog_engine::time::{CLOCK_TOLERANCE_MS, Monotonic, Wall};
+use corelog_engine::time::Monotonic;
 use corelog_engine::transaction::TransactionRef;
-use corelog_runtime::{clock, tenants, yield_now};
+use corelog_runtime::tenants;
 
+pub use self::target::ProduceTarget;
+use self::target::Reception;
+use self::validation::Validation;
 use crate::counters::AdmissionRejection;
 use crate::mesh::{Owner, ToSupport};
 use crate::reservation::{Pool, Reservation};
 use crate::service::Service;
 use crate::service::catalog::named_topic_error;
-use crate::shard::{AckTimer, PendingResponse};
-
-/// Bytes that batch validation decompresses before it yields.
-const VALIDATION_SLICE_BYTES: usize = 256 << 10;
-
-/// The cost of creating a decoder and its first buffer, in decompressed bytes.
-const DECODER_COST_BYTES: usize = 8 << 10;
-
-/// Batches above this size, before or after decompression, are validated on another thread. Their records
-/// are checked in one step, which takes milliseconds per mebibyte if they consist of empty headers.
-const INLINE_VALIDATION_BYTES_MAX: usize = 2 << 20;
-
-/// Bytes that one step decompresses on another thread. A permit is passed on between steps.
-const OFFLOADED_SLICE_BYTES: usize = 16 << 20;
+use crate::shard::{AckTimer, PendingGroup};
 
 /// A batch counts toward the ingress quota with at least its decompressed size divided by this number.
 const UNCHARGED_COMPRESSION_RATIO: usize = 32;
@@ -87,10 +76,16 @@ pub struct Produce {
     quota_rejection: Option<Rejection>,
     invalid_record_limit: InvalidRecordLimit,
     invalid_records: Option<Box<InvalidRecords>>,
+    /// The default hash of the producer's client library, if that is known.
+    client_default: Option<KeyHash>,
+    /// The [`KeyCheck::grace_ms`] of that library.
+    grace_ms: u16,
     key_check: Option<(TopicId, KeyCheck)>,
     groups: Vec<Group>,
     /// The groups before this index are sent.
     dispatched: usize,
+    /// The groups before this index have their results.
+    answered: usize,
     /// The cores to which a group could not be sent, each with the reason.
     unreachable: Vec<(Owner, Rejection)>,
     timer: AckTimer,
@@ -107,8 +102,8 @@ enum GroupState {
         publishes: Vec<Publish>,
         bytes: usize,
     },
-    Sent(PendingResponse),
-    Answered(Result<PublishResults, Rejection>),
+    Sent(PendingGroup),
+    Answered(GroupResult),
 }
 
 /// What must happen before the next batch is submitted.
@@ -118,39 +113,6 @@ enum NextStep {
     Send,
     /// Later batches could overtake this one.
     AwaitResult,
-}
-
-/// A validation that needs to wait, to pay or to report an error.
-struct UnfinishedValidation {
-    validator: BatchValidator,
-    /// The result of its first step, if that was taken.
-    progress: Option<Result<Progress, PublishRejection>>,
-}
-
-/// The moment at which a publish was received.
-#[derive(Clone, Copy)]
-struct Reception {
-    time: Wall,
-    /// After a step of the system clock, the cluster time follows it later than the producers on this machine do.
-    behind_ms: u64,
-}
-
-impl Reception {
-    fn now() -> Self {
-        let system = clock::system();
-        let time = clock::correct_after_sleep(system);
-        let behind_ms = system.wall.0.saturating_sub(time.0);
-        Self { time, behind_ms }
-    }
-
-    fn rules(self, settings: &TopicSettings) -> PublishRules {
-        let mut rules = PublishRules::for_topic(settings, self.time);
-        let (_, latest_ms) = &mut rules.timestamps_ms;
-        if self.behind_ms > CLOCK_TOLERANCE_MS {
-            *latest_ms = latest_ms.saturating_add_unsigned(self.behind_ms);
-        }
-        rules
-    }
 }
 
 /// A topic that the principal may write to.
@@ -178,64 +140,16 @@ pub struct PayloadLimits {
     pub inline_bytes_max: Option<usize>,
 }
 
-/// The sizes that determine what the batches of one partition cost, in bytes.
-struct BatchCost {
-    received: usize,
-    decompressed: usize,
-    /// The ingress that is charged so far, or that was prepaid with the request.
+/// What the batches of one partition cost beyond their size as received.
+struct Expansion {
+    /// The ingress that is charged so far, or that was prepaid with the request, in bytes.
     charged: usize,
-}
-
-/// A partition that the principal may write to, with its topic's validation rules.
-#[derive(Clone)]
-pub struct ProduceTarget {
-    partition: PartitionId,
-    partition_count: u32,
-    rules: PublishRules,
-    routing: Option<KeyRouting>,
-    client_default: Option<KeyHash>,
-    grace_ms: u16,
-    is_ordered: bool,
-}
-
-impl ProduceTarget {
-    /// Changes to another partition of the same topic. Returns `false` unless it existed when the topic was authorized.
-    pub fn select(&mut self, index: i32) -> bool {
-        match u32::try_from(index) {
-            Ok(index) if index < self.partition_count => {
-                self.partition.partition = PartitionIndex(index);
-                true
-            }
-            _ => false,
-        }
-    }
-
-    /// Whether the topic's contract relies on the order of each key, as an ordered or a versioned one does.
-    pub fn is_ordered(&self) -> bool {
-        self.is_ordered
-    }
-
-    /// Checks the keys with the slot table by which the broker itself chose the partition. If that table is outdated, the
-    /// batch fails with [`Rejection::SlotPaused`], as do all later ones of the same table.
-    pub fn routed_by(self, routing: Option<KeyRouting>) -> Self {
-        Self { routing, ..self }
-    }
-
-    /// Names the default hash of the producer's client library, if that is known, and its [`KeyCheck::grace_ms`].
-    pub fn set_library(&mut self, default_hash: Option<KeyHash>, grace_ms: u16) {
-        self.client_default = default_hash;
-        self.grace_ms = grace_ms;
-    }
-
-    /// Lifts `max.message.bytes` for a batch that the broker itself filled up to that limit. The overhead
-    /// of the topic's codec must not get it rejected.
-    pub fn allow_codec_overhead(mut self) -> Self {
-        self.rules.batch_bytes_max = BATCH_BYTES_MAX;
-        self
-    }
+    /// The memory of batches that validation has rewritten.
+    rewritten: Option<Reservation>,
 }
 
 /// A batch that is submitted for its partition's leader. See [`Produce::result`].
+#[derive(Clone, Copy)]
 pub struct PendingPublish {
     group: usize,
     index: usize,
@@ -248,6 +162,12 @@ impl Produce {
             .require_transaction(TransactionAccess::Write, &transaction.id)?;
         self.transaction = Some(transaction);
         Ok(())
+    }
+
+    /// Names the default hash of the producer's client library, if that is known, and its [`KeyCheck::grace_ms`].
+    pub fn set_library(&mut self, default_hash: Option<KeyHash>, grace_ms: u16) {
+        self.client_default = default_hash;
+        self.grace_ms = grace_ms;
     }
 
     /// Enables [`Self::take_invalid_records`].
@@ -277,120 +197,139 @@ impl Produce {
         self.key_check.take()
     }
 
-    /// Looks up a partition and authorizes writing to it.
-    pub fn target<'t>(
-        &self,
-        topic: impl Into<TopicRef<'t>>,
-        index: impl TryInto<u32>,
-    ) -> Result<ProduceTarget, Rejection> {
-        self.service.catalog(|catalog| {
-            let topic = catalog.topic_for(TopicAccess::Write, topic)?;
-            if topic.settings.is_tiered() {
-                self.service.meter.admit_tiered()?;
-            }
-            Ok(ProduceTarget {
-                partition: resolve_partition(topic, index)?,
-                partition_count: topic.partition_count(),
-                rules: self.received.rules(&topic.settings),
-                routing: topic.key_routing(),
-                client_default: None,
-                grace_ms: 0,
-                is_ordered: topic.settings.contract().needs_cutover() && topic.keeps_key_order(),
-            })
-        })
-    }
-
-    /// Like [`Self::target`], for batches that a mirror has copied from `source`. The source has applied the topic's rules.
-    pub fn mirror_target(
-        &self,
-        topic: &str,
-        index: i32,
-        source: TopicId,
-    ) -> Result<ProduceTarget, Rejection> {
-        let target = self.target(topic, index)?;
-        self.service
-            .authorize_topic(TopicAccess::Alter, target.partition.topic)?;
-        Ok(ProduceTarget {
-            rules: PublishRules {
-                mirror_source: Some(source),
-                ..PublishRules::PERMISSIVE
-            },
-            routing: None,
-            ..target
-        })
-    }
-
     /// Validates a batch, which is sent by [`Self::dispatch`] at the latest. Each partition receives batches in the order of the calls.
     /// See [`Publish::follows_rejected`].
     ///
     /// # Errors
     /// If the batch was not sent, and is therefore certainly not stored.
+    #[inline(always)]
     pub async fn submit(
         &mut self,
         target: &ProduceTarget,
+        partition: PartitionIndex,
         records: Bytes,
         follows_rejected: bool,
     ) -> Result<PendingPublish, PublishRejection> {
+        if target.is_tiered {
+            self.service.meter.admit_tiered()?;
+        }
         if let Some(rejection) = self.quota_rejection {
             return Err(rejection.into());
         }
+        let mut validation = Validation::new(records, self.received.apply_to(target.rules));
+        validation
+            .validator
+            .list_invalid_records(self.invalid_record_limit);
+        if let Some(routing) = &target.routing {
+            (validation.validator).check_keys(
+                routing.clone(),
+                partition.get(),
+                self.client_default,
+            );
+        }
+        let mut expansion = Expansion {
+            charged: validation.received,
+            rewritten: None,
+        };
         tenants::yield_if_due().await;
-        let received = records.len();
-        let batches = match self.validate_at_once(records, target) {
-            Ok(batches) => batches,
-            // Boxing keeps the state of the waits out of every publish's future.
-            Err(unfinished) => {
-                Box::pin(self.prepare_batches(*unfinished, received, target)).await?
+        // Boxing keeps the state of the waits, which most batches skip, out of every connection's future.
+        let mut batches = loop {
+            let progress = if validation.needs_thread() {
+                Box::pin(validation.step_on_thread(&self.service)).await
+            } else {
+                validation.step()
+            };
+            if validation.validator.is_decompressing() {
+                Box::pin(validation.pause(&self.service)).await;
+                continue;
+            }
+            validation.end_batch().await;
+            let growth = match &progress {
+                Ok(Progress::Done(batches)) => {
+                    batches.bytes().len().saturating_sub(validation.received)
+                }
+                Ok(Progress::More) => 0,
+                Err(error) => {
+                    self.count_invalid_batch();
+                    self.invalid_records = validation.validator.take_invalid_records();
+                    // It pays too, or a client could have the broker decompress data at no cost to its quota.
+                    let _ = Box::pin(self.pay(&validation, &mut expansion, 0)).await;
+                    return Err(*error);
+                }
+            };
+            if growth > 0 || validation.validator.decompressed_bytes() > 0 {
+                Box::pin(self.admit_expansion(&validation, &mut expansion, growth)).await?;
+            }
+            match progress {
+                Ok(Progress::Done(batches)) => break batches,
+                _ => tenants::yield_if_due().await,
             }
         };
+        if let Some(compression) = validation.validator.compression()
+            && !batches.uses_codec(compression.codec)
+        {
+            batches = Box::pin(self.recompress(batches, compression, target)).await?;
+        }
+        expansion.rewritten = None;
+        let stored = batches.bytes().len();
+        if stored > validation.received {
+            Box::pin(self.admit_growth(&validation, &mut expansion, stored)).await?;
+        }
+        let grace_ms = self.grace_ms;
+        self.key_check = (validation.validator.key_check())
+            .map(|check| (target.topic, KeyCheck { grace_ms, ..check }));
+        let partition = PartitionId {
+            topic: target.topic,
+            partition,
+        };
         let (pending, next) =
-            self.enqueue(target.partition, batches, received, follows_rejected)?;
+            self.enqueue(partition, batches, validation.received, follows_rejected)?;
         match next {
             NextStep::Nothing => {}
             NextStep::Send => self.send(pending.group).await,
             NextStep::AwaitResult => {
                 self.dispatch().await;
-                self.until_answered(pending.group).await;
+                self.until_answered().await;
             }
         }
         Ok(pending)
     }
 
-    /// Waits until a batch meets the topic's durability requirement or fails. It must follow [`Self::dispatch`].
-    pub async fn result(&mut self, pending: PendingPublish) -> Result<Published, PublishRejection> {
-        self.until_answered(pending.group).await;
-        // If a faulty peer has sent another response, the outcome is unknown.
-        let unknown = Err(Rejection::RequestTimedOut);
-        let result = match &mut self.groups[pending.group].state {
-            GroupState::Answered(Ok(results)) => match results.get_mut(pending.index) {
-                Some(result) => std::mem::replace(result, unknown),
-                None => unknown,
-            },
-            GroupState::Answered(Err(rejection)) => Err(*rejection),
-            GroupState::Unsent { .. } | GroupState::Sent(_) => {
-                unreachable!("a batch was awaited before it was dispatched")
-            }
-        };
-        Ok(result?)
-    }
-
-    fn until_answered(&mut self, group: usize) -> impl Future<Output = ()> {
+    /// Waits until each batch meets its topic's durability requirement or fails. It must follow [`Self::dispatch`].
+    pub fn until_answered(&mut self) -> impl Future<Output = ()> {
         poll_fn(move |context| {
-            let state = &mut self.groups[group].state;
-            if let GroupState::Sent(pending) = state {
-                let results =
-                    ready!(Pin::new(pending).poll(context)).map(|response| match response {
-                        Response::PublishResults(results) => results,
-                        Response::Published(published) => vec![Ok(published)],
-                        _ => Vec::new(),
-                    });
-                if let Ok(results) = &results {
-                    self.timer.observe(results);
+            while let Some(Group { state, .. }) = self.groups.get_mut(self.answered) {
+                match state {
+                    GroupState::Sent(pending) => {
+                        let result = ready!(Pin::new(pending).poll(context));
+                        if let Ok(results) = &result {
+                            self.timer.observe(results);
+                        }
+                        *state = GroupState::Answered(result);
+                    }
+                    GroupState::Answered(_) => {}
+                    GroupState::Unsent { .. } => {
+                        unreachable!("a batch was awaited before it was dispatched")
+                    }
                 }
-                *state = GroupState::Answered(results);
+                self.answered += 1;
             }
             Poll::Ready(())
         })
+    }
+
+    /// The result of a batch. It must follow [`Self::until_answered`].
+    #[inline]
+    pub fn result(&self, pending: PendingPublish) -> Result<&Published, Rejection> {
+        let GroupState::Answered(group) = &self.groups[pending.group].state else {
+            unreachable!("the result of a batch was read before it had arrived")
+        };
+        match group.as_ref().map(|results| results.get(pending.index)) {
+            Ok(Some(Ok(published))) => Ok(published),
+            Ok(Some(Err(rejection))) | Err(rejection) => Err(*rejection),
+            // If a faulty peer has sent too few results, the outcome is unknown.
+            Ok(None) => Err(Rejection::RequestTimedOut),
+        }
     }
 
     /// Charges validated batches that arrived as `received` bytes, and adds them to the group of their core.
@@ -415,7 +354,10 @@ impl Produce {
             .inspect_err(|rejection| self.quota_rejection = Some(*rejection))?;
         meter.charge_stored(stored);
         // A mirror pays 1 MiB for the offsets that fill a segment.
-        let bytes = received + (batches.skipped_offsets() >> 11) as usize;
+        let skipped = batches
+            .mirror_source()
+            .map_or(0, |_| batches.skipped_offsets());
+        let bytes = received + (skipped >> 11) as usize;
         meter.charge_batch(batches.record_count(), bytes);
         // A leader holds a batch while it pins its payloads, and keeps later ones behind it only by producer id.
         let is_barrier = !batches.references().is_empty() && batches.start().is_none();
@@ -463,6 +405,7 @@ impl Produce {
     }
 
     /// Sends the submitted batches that are not sent yet. Waits while the inbox of their core is full.
+    #[inline(always)]
     pub async fn dispatch(&mut self) {
         while self.dispatched < self.groups.len() {
             self.send(self.dispatched).await;
@@ -471,6 +414,7 @@ impl Produce {
     }
 
     /// Sends a group, unless it was sent already.
+    #[inline(always)]
     async fn send(&mut self, group: usize) {
         let Group { owner, state } = &mut self.groups[group];
         let GroupState::Unsent { publishes, .. } = state else {
@@ -483,142 +427,73 @@ impl Produce {
             *state = GroupState::Answered(Err(*rejection));
             return;
         }
-        let pending = if owner.broker != shard.settings().broker {
+        let sent = if owner.broker != shard.settings().broker {
             let request = Request::Publishes(owner.core, publishes);
-            shard.send_from(self.service.request_origin(), owner, request)
+            let pending = shard.send_from(self.service.request_origin(), owner, request);
+            match pending.rejection() {
+                Some(rejection) => Err(rejection),
+                None => Ok(PendingGroup::Forwarded(Box::new(pending))),
+            }
         } else if owner.core == shard.core() {
-            shard.publish_here(publishes)
+            Ok(shard.publish_here(publishes))
         } else {
             shard.send_publishes(owner.core, publishes).await
         };
-        if let Some(rejection) = pending.rejection() {
-            self.unreachable.push((owner, rejection));
-        }
-        *state = GroupState::Sent(pending);
-    }
-
-    /// Starts to validate a publish. Returns its batches if they are valid as they are, and needed no decompression.
-    fn validate_at_once(
-        &mut self,
-        bytes: Bytes,
-        target: &ProduceTarget,
-    ) -> Result<VerifiedBatches, Box<UnfinishedValidation>> {
-        let mut rules = target.rules;
-        // Recompression holds the decompressed batch and its output at the same time. A mirror's batch is never
-        // recompressed, and may exceed the limit of its source by a message id.
-        let memory_bytes = self.service.shard.settings().resources.memory_bytes;
-        let copy_bytes = if rules.mirror_source.is_some() {
-            memory_bytes
-        } else {
-            memory_bytes / 2
-        };
-        rules.decompressed_bytes_max = rules.decompressed_bytes_max.min(copy_bytes);
-        let received = bytes.len();
-        let mut validator = BatchValidator::new(bytes, rules);
-        validator.list_invalid_records(self.invalid_record_limit);
-        if let Some(routing) = &target.routing {
-            let partition = target.partition.partition.get();
-            validator.check_keys(routing.clone(), partition, target.client_default);
-        }
-        if received > INLINE_VALIDATION_BYTES_MAX {
-            return Err(Box::new(UnfinishedValidation {
-                validator,
-                progress: None,
-            }));
-        }
-        match validator.step(VALIDATION_SLICE_BYTES) {
-            Ok(Progress::Done(batches))
-                if validator.decompressed_bytes() == 0
-                    && batches.bytes().len() <= received
-                    && validator
-                        .compression()
-                        .is_none_or(|to| batches.uses_codec(to.codec)) =>
-            {
-                self.note_key_check(&validator, target);
-                Ok(batches)
+        *state = match sent {
+            Ok(pending) => GroupState::Sent(pending),
+            Err(rejection) => {
+                self.unreachable.push((owner, rejection));
+                GroupState::Answered(Err(rejection))
             }
-            progress => Err(Box::new(UnfinishedValidation {
-                validator,
-                progress: Some(progress),
-            })),
-        }
+        };
     }
 
-    fn note_key_check(&mut self, validator: &BatchValidator, target: &ProduceTarget) {
-        let grace_ms = target.grace_ms;
-        let key_check = (validator.key_check()).map(|check| KeyCheck { grace_ms, ..check });
-        self.key_check = key_check.map(|check| (target.partition.topic, check));
-    }
-
-    /// Completes a validation and applies the topic's compression. If that enlarges the batches, the additional memory is
-    /// reserved until the request completes.
+    /// Pays for the decompression so far, and reserves the `growth` of batches that validation has rewritten (invariant 4).
     ///
     /// # Errors
-    /// The first rule that the publish violates, [`Rejection::Overloaded`] if the memory is not available, or
-    /// [`Rejection::Throttled`] if the tenant cannot pay for the decompression.
-    async fn prepare_batches(
+    /// [`Rejection::Overloaded`] if the memory is not available, or [`Rejection::Throttled`] if the tenant cannot pay.
+    async fn admit_expansion(
         &mut self,
-        UnfinishedValidation {
-            mut validator,
-            progress: mut first_step,
-        }: UnfinishedValidation,
-        received: usize,
+        validation: &Validation,
+        expansion: &mut Expansion,
+        growth: usize,
+    ) -> Result<(), Rejection> {
+        let reserved = (growth > 0)
+            .then(|| self.reserve_growth(growth))
+            .transpose();
+        let paid = self.pay(validation, expansion, 0).await;
+        expansion.rewritten = reserved?;
+        paid
+    }
+
+    async fn recompress(
+        &self,
+        batches: VerifiedBatches,
+        compression: Compression,
         target: &ProduceTarget,
     ) -> Result<VerifiedBatches, PublishRejection> {
         let batch_bytes_max = target.rules.batch_bytes_max;
-        let mut cost = BatchCost {
-            received,
-            decompressed: 0,
-            charged: received,
-        };
-        let mut rewritten = None;
-        let mut batches = loop {
-            let publisher = self.service.publisher();
-            let progress = publisher
-                .validate(&mut validator, received, first_step.take())
-                .await;
-            cost.decompressed = validator.decompressed_bytes();
-            self.invalid_records = validator.take_invalid_records();
-            let mut progress = progress.inspect_err(|_| self.count_invalid_batch());
-            let growth = match &progress {
-                Ok(Progress::Done(batches)) => batches.bytes().len().saturating_sub(cost.received),
-                _ => 0,
-            };
-            if growth > 0 {
-                match self.reserve_growth(growth) {
-                    Ok(reservation) => rewritten = Some(reservation),
-                    Err(rejection) => progress = Err(rejection.into()),
-                }
-            }
-            // An invalid batch pays too, or a client could have the broker decompress data at no cost to its quota.
-            let paid = self.pay(&mut cost, 0).await;
-            let progress = progress?;
-            paid?;
-            if let Progress::Done(batches) = progress {
-                break batches;
-            }
-        };
-        if let Some(compression) = validator.compression()
-            && !batches.uses_codec(compression.codec)
-        {
-            let _permit = self.service.shard.validation_permits.acquire().await;
-            let recompress = move || batches.recompress(compression, batch_bytes_max);
-            let recompressed = self.service.meter.offload(recompress).await;
-            batches = recompressed.inspect_err(|_| self.count_invalid_batch())?;
-        }
-        drop(rewritten);
-        let stored = batches.bytes().len();
-        if stored > cost.received {
-            // The tenant must not pay for a batch that cannot be stored.
-            (self.service.meter)
-                .admit_batch(stored, cost.received)
-                .inspect_err(|rejection| self.quota_rejection = Some(*rejection))?;
-            let reservation = self.reserve_growth(stored - cost.received)?;
-            self.pay(&mut cost, stored).await?;
-            self.reservations.push(reservation);
-        }
-        self.note_key_check(&validator, target);
-        Ok(batches)
+        let _permit = self.service.shard.validation_permits.acquire().await;
+        let recompress = move || batches.recompress(compression, batch_bytes_max);
+        let recompressed = self.service.meter.offload(recompress).await;
+        recompressed.inspect_err(|_| self.count_invalid_batch())
+    }
+
+    /// Pays for batches whose `stored` size exceeds that as received, and reserves the difference until the request completes.
+    async fn admit_growth(
+        &mut self,
+        validation: &Validation,
+        expansion: &mut Expansion,
+        stored: usize,
+    ) -> Result<(), Rejection> {
+        // The tenant must not pay for a batch that cannot be stored.
+        (self.service.meter)
+            .admit_batch(stored, validation.received)
+            .inspect_err(|rejection| self.quota_rejection = Some(*rejection))?;
+        let reservation = self.reserve_growth(stored - validation.received)?;
+        self.pay(validation, expansion, stored).await?;
+        self.reservations.push(reservation);
+        Ok(())
     }
 
     /// Reserves the memory that the batches take beyond their size as received.
@@ -633,16 +508,22 @@ impl Produce {
     }
 
     /// Charges what the batches cost beyond their size as received (invariant 2).
-    async fn pay(&mut self, cost: &mut BatchCost, stored_bytes: usize) -> Result<(), Rejection> {
-        let due = stored_bytes.max(cost.decompressed / UNCHARGED_COMPRESSION_RATIO);
-        if due <= cost.charged {
+    async fn pay(
+        &mut self,
+        validation: &Validation,
+        expansion: &mut Expansion,
+        stored_bytes: usize,
+    ) -> Result<(), Rejection> {
+        let decompressed = validation.validator.decompressed_bytes();
+        let due = stored_bytes.max(decompressed / UNCHARGED_COMPRESSION_RATIO);
+        if due <= expansion.charged {
             return Ok(());
         }
-        let bytes = due - std::mem::replace(&mut cost.charged, due);
+        let bytes = due - std::mem::replace(&mut expansion.charged, due);
         let meter = &self.service.meter;
         // An uncompressed batch grows little. A request above the burst would wait for its own debt, and
         // could then fail on every attempt.
-        let may_wait = cost.decompressed > 0 && (self.has_expanded || !meter.has_prepaid_burst());
+        let may_wait = decompressed > 0 && (self.has_expanded || !meter.has_prepaid_burst());
         self.has_expanded = true;
         let paid = meter.charge_expansion(bytes, may_wait).await;
         paid.inspect_err(|rejection| self.quota_rejection = Some(meter.count(*rejection)))
@@ -694,9 +575,12 @@ impl Publisher<'_> {
             quota_rejection: None,
             invalid_record_limit: InvalidRecordLimit::default(),
             invalid_records: None,
+            client_default: None,
+            grace_ms: 0,
             key_check: None,
             groups: Vec::with_capacity(1),
             dispatched: 0,
+            answered: 0,
             unreachable: Vec::new(),
             timer: AckTimer::new(
                 &self.service.shard,
@@ -718,7 +602,7 @@ impl Publisher<'_> {
             Ok(WritableTopic {
                 id: topic.id,
                 partitions: topic.partition_count(),
-                rules: Reception::now().rules(&topic.settings),
+                rules: Reception::now().apply_to(PublishRules::for_topic(&topic.settings)),
                 routing: topic.key_routing(),
                 keeps_key_order: topic.keeps_key_order(),
                 order: topic.settings.contract(),
@@ -765,62 +649,5 @@ impl Publisher<'_> {
             self.service.meter.charge_producer_id().await?;
         }
         Ok(producer)
-    }
-
-    /// Validates one or more whole batches of a publish of `received_bytes`. `first_step` is the result of the validator's
-    /// first step, if the caller has just taken it.
-    async fn validate(
-        self,
-        validator: &mut BatchValidator,
-        received_bytes: usize,
-        mut first_step: Option<Result<Progress, PublishRejection>>,
-    ) -> Result<Progress, PublishRejection> {
-        let mut start_bytes = 0;
-        if first_step.is_none() {
-            tenants::yield_if_due().await;
-            start_bytes = validator.decompressed_bytes();
-        }
-        let mut permit = None;
-        let permits = &self.service.shard.validation_permits;
-        loop {
-            let mut earlier_bytes = validator.decompressed_bytes();
-            let progress;
-            if let Some(taken) = first_step.take() {
-                (earlier_bytes, progress) = (0, taken);
-            } else if received_bytes.max(earlier_bytes - start_bytes) > INLINE_VALIDATION_BYTES_MAX
-            {
-                if permit.is_none() {
-                    permit = Some(permits.acquire().await);
-                }
-                let empty = BatchValidator::new(Bytes::new(), PublishRules::PERMISSIVE);
-                let mut moved = std::mem::replace(validator, empty);
-                let step = move || {
-                    let progress = moved.step(OFFLOADED_SLICE_BYTES);
-                    (moved, progress)
-                };
-                (*validator, progress) = self.service.meter.offload(step).await;
-            } else {
-                progress = validator.step(VALIDATION_SLICE_BYTES);
-            }
-            let step_bytes = validator.decompressed_bytes() - earlier_bytes;
-            // Small batches finish in their first slice and need no permit.
-            let is_complete = !validator.is_decompressing();
-            if !is_complete && permit.is_none() {
-                permit = permits.try_acquire();
-                if permit.is_none() {
-                    // Any number of connections can wait here.
-                    validator.release_memory();
-                    permit = Some(permits.acquire().await);
-                }
-            }
-            if !is_complete {
-                yield_now().await;
-                continue;
-            }
-            if step_bytes > 0 {
-                tenants::consume_bytes(step_bytes + DECODER_COST_BYTES).await;
-            }
-            return progress;
-        }
     }
 }

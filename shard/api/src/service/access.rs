@@ -96,7 +96,12 @@ impl Service {
 
     /// Whether the credentials with which the principal logged in were revoked. Adapters then close the connection.
     pub fn is_revoked(&self) -> bool {
-        self.is_revocable() && self.with_authorizer(|authorizer, _| authorizer.is_revoked())
+        let is_revoked = || self.with_authorizer(|authorizer, _| authorizer.is_revoked());
+        self.is_revocable()
+            && self
+                .memos
+                .is_revoked
+                .get(self.shard.generation(), is_revoked)
     }
 
     /// Fails if the credentials are stale or revoked, so that a list that is filtered by access may be incomplete.

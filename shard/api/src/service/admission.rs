@@ -19,6 +19,14 @@ impl Service {
     /// Charges the running task's CPU time and reservations to the principal's tenant. Adapters call
     /// this for each request, so that a changed weight applies to open connections.
     pub fn assign_task(&self) {
+        let share = self
+            .memos
+            .share
+            .get(self.shard.generation(), || self.share());
+        corelog_runtime::tenants::assign(share);
+    }
+
+    fn share(&self) -> Share {
         let tenant = self.principal.tenant_id;
         let share = self
             .shard
@@ -27,15 +35,23 @@ impl Service {
             && self.grant.is_none()
             && self.shard.settings().startup.requires_authentication();
         let share = if !is_unauthenticated { share } else { None };
-        corelog_runtime::tenants::assign(share.unwrap_or(Share::UNAUTHENTICATED));
+        share.unwrap_or(Share::UNAUTHENTICATED)
     }
 
     /// Exempts the administrative requests of operators, who must be able to undo any quota.
     pub fn quota_kind(&self, kind: RequestKind) -> RequestKind {
+        let may_publish = || self.permits(Action::InitProducer);
         match kind {
             RequestKind::Other if self.is_operator() => RequestKind::Exempt,
             // A user who may write to no topic must not reserve ingress by announcing a large request.
-            RequestKind::Publish if !self.permits(Action::InitProducer) => RequestKind::Other,
+            RequestKind::Publish
+                if !self
+                    .memos
+                    .may_publish
+                    .get(self.shard.generation(), may_publish) =>
+            {
+                RequestKind::Other
+            }
             kind => kind,
         }
     }

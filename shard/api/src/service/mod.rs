@@ -34,6 +34,7 @@ mod metadata;
 use std::rc::Rc;
 
 use corelog_batch::payload::ObjectId;
+use corelog_engine::fairness::Share;
 use corelog_engine::ids::TenantId;
 use corelog_engine::objects;
 use corelog_engine::partition::mirror::MirrorFence;
@@ -42,6 +43,7 @@ use corelog_engine::tenant::{Action, Principal};
 use corelog_net::operations::payloads::Grant;
 use corelog_store::Store;
 
+use crate::memo::Memo;
 use crate::quotas::Meter;
 use crate::shard::Shard;
 
@@ -60,6 +62,15 @@ pub struct Service {
     pub(crate) fence: Option<Rc<MirrorFence>>,
     /// The id and the name of another tenant whose topics and groups are administered.
     viewed: Option<Rc<(TenantId, String)>>,
+    memos: Rc<Memos>,
+}
+
+/// What every request of a connection asks about its principal.
+#[derive(Default)]
+struct Memos {
+    share: Memo<Share>,
+    may_publish: Memo<bool>,
+    is_revoked: Memo<bool>,
 }
 
 impl Service {
@@ -73,6 +84,7 @@ impl Service {
             grant: None,
             fence: None,
             viewed: None,
+            memos: Rc::default(),
         }
     }
 

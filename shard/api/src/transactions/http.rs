@@ -36,7 +36,7 @@ use crate::produce::http::{
     CUTOVER_BACKOFF_MAX, CUTOVER_BACKOFF_MIN, CUTOVER_WAIT_MS, PUBLISH_TIMEOUT_MS, admit_chunked,
     publish_context,
 };
-use crate::produce::service::Produce;
+use crate::produce::service::{Produce, ProduceTarget};
 use crate::service::Service;
 
 /// A transaction that is ready to start.
@@ -241,12 +241,13 @@ async fn write(
             let mut pending = Vec::with_capacity(round.len());
             for (index, batch) in round {
                 consume_budget().await;
-                let target = produce.target(prepared.topics[batch.topic], batch.partition.get())?;
+                let target = ProduceTarget::find(service, prepared.topics[batch.topic])?;
                 let target = target.routed_by(prepared.routings[batch.topic].clone());
                 let bytes = std::mem::take(&mut batch.bytes);
                 let target = target.allow_codec_overhead();
-                let copy = (!service.is_standalone()).then(|| (target.clone(), bytes.clone()));
-                match produce.submit(&target, bytes, false).await {
+                let copy = (!service.is_standalone())
+                    .then(|| (target.clone(), batch.partition, bytes.clone()));
+                match produce.submit(&target, batch.partition, bytes, false).await {
                     Err(error) if error.rejection != Rejection::NotLeader => {
                         return Err(error.rejection.into());
                     }
@@ -254,13 +255,15 @@ async fn write(
                 }
             }
             produce.dispatch().await;
+            produce.until_answered().await;
             // A batch is repeated only once all earlier ones are stored, and its sequence prevents a duplicate.
             let mut has_repeated = false;
             for (index, copy, submitted) in pending {
-                let mut outcome = async { produce.result(submitted?).await }.await;
+                let mut outcome =
+                    submitted.and_then(|pending| Ok(produce.result(pending)?.first_offset));
                 let mut backoff = CUTOVER_BACKOFF_MIN;
                 let mut follows_gap = has_repeated;
-                while let (Err(error), Some((target, bytes))) = (&outcome, &copy)
+                while let (Err(error), Some((target, partition, bytes))) = (&outcome, &copy)
                     && is_caused_by_handover(error.rejection, follows_gap)
                     && clock::monotonic() < deadline
                 {
@@ -270,12 +273,15 @@ async fn write(
                         backoff = CUTOVER_BACKOFF_MAX.min(2 * backoff);
                     }
                     has_repeated = true;
-                    let submitted = produce.submit(target, bytes.clone(), false).await;
+                    let submitted = produce
+                        .submit(target, *partition, bytes.clone(), false)
+                        .await;
                     produce.dispatch().await;
-                    outcome = async { produce.result(submitted?).await }.await;
+                    produce.until_answered().await;
+                    outcome =
+                        submitted.and_then(|pending| Ok(produce.result(pending)?.first_offset));
                 }
-                let published = outcome.map_err(|error| error.rejection)?;
-                first_offsets[index] = published.first_offset;
+                first_offsets[index] = outcome.map_err(|error| error.rejection)?;
             }
         }
     }

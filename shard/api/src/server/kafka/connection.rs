@@ -1,17 +1,19 @@
 //! One Kafka connection: a reader task starts requests, and a writer task sends their responses.
 
-use std::cell::{Cell, OnceCell, RefCell};
+use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use corelog_engine::intake::LARGE_PUBLISH_BYTES;
-use corelog_engine::producer::ConnectionOrder;
-use corelog_engine::time::Monotonic;
-use corelog_net::kafka::{Addressing, TopicKey};
+
+use corelog_net::kafka::Addressing;
 use corelog_runtime::{Stream, clock, end_stage, spawn_local, tenants, timeout};
 use corelog_wire::frame::{HeaderError, decode_request_header, encode_unsupported_api_versions};
-use corelog_wire::{ApiKey, DecodeLimits, WireString};
+use corelog_wire::schema::Measurement;
+use corelog_wire::{
+    ApiKey, DecodeError, DecodeLimits, Message, ProduceRequest, ProduceView, WireString,
+};
 
 use super::frame_reader::FrameReader;
 use super::oversized::read_without_records;
@@ -23,15 +25,16 @@ use crate::authentication::Session;
 use crate::connection_limit::ConnectionSlot;
 use crate::counters::Counter;
 use crate::fetch::kafka::sessions::FetchSessions;
-use crate::kafka::call::{Call, Disconnect, Pending, ResponseAction};
+use crate::kafka::call::{Call, Caller, Disconnect, Pending, ResponseAction};
 use crate::kafka::client_library::ClientLibrary;
 use crate::kafka::refresh::Refresh;
 use crate::kafka::response_memory::ResponseMemory;
 use crate::kafka::throttle;
-use crate::kafka::throttle::{ConnectionThrottle, Throttle};
+use crate::kafka::throttle::ConnectionThrottle;
+use crate::produce::kafka::{ProducerState, Publishing};
 use crate::quotas::RequestKind;
 use crate::reservation::{ADMIN_REQUEST_BYTES, Pool, Reservation};
-use crate::service::{Routing, Service};
+use crate::service::Routing;
 use crate::shard::{FetchWatcher, InFlightGuard, Shard};
 use crate::share::kafka::sessions::ShareSessions;
 
@@ -43,8 +46,7 @@ const CUTOVER_DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// State shared by the handlers of one connection.
 pub(super) struct Connection {
-    /// The core that serves the connection.
-    pub shard: Rc<Shard>,
+    caller: Rc<Caller>,
     /// The connection's fetch sessions. A client that reconnects must open a new session.
     pub sessions: Rc<FetchSessions>,
     /// The partitions that the connection reads, with or without a session.
@@ -53,15 +55,12 @@ pub(super) struct Connection {
     pub share_sessions: Rc<ShareSessions>,
     /// Incremented on each fetch to rotate the partition that is read first.
     fetch_rotation: Cell<usize>,
-    /// Batches rejected before they reached the core that owns their partition.
-    pub producer_order: RefCell<ConnectionOrder<(TopicKey, i32)>>,
+    producer: ProducerState,
     pub library: Rc<ClientLibrary>,
-    pub refresh: Rc<Refresh>,
+    refresh: Rc<Refresh>,
     /// Delays the requests that exceed the tenant's quotas.
     pub throttle: ConnectionThrottle,
-    response_memory: Rc<ResponseMemory>,
-    service: Service,
-    addressing: Addressing,
+
     routing: Routing,
     session: Rc<Session>,
     stream: Stream,
@@ -108,18 +107,22 @@ pub(super) async fn serve(
     }
     let is_only_node = service.is_standalone() && node.is_none();
     let connection = Connection {
-        shard: Rc::clone(shard),
-        service,
+        caller: Rc::new(Caller {
+            shard: Rc::clone(shard),
+            service,
+            peer: stream.peer_address(),
+            is_tls: stream.is_tls(),
+            addressing,
+            response_memory: ResponseMemory::default(),
+        }),
         sessions: Rc::new(FetchSessions::new(Rc::clone(shard))),
         watcher: OnceCell::new(),
         share_sessions: Rc::new(ShareSessions::new(Rc::clone(&library))),
         fetch_rotation: Cell::new(0),
-        producer_order: RefCell::default(),
+        producer: ProducerState::default(),
         refresh: Rc::new(Refresh::new(Rc::clone(&library), is_only_node)),
         library,
-        response_memory: Rc::default(),
         throttle,
-        addressing,
         routing,
         session: Rc::clone(session),
         stream: stream.clone(),
@@ -191,9 +194,10 @@ async fn read_request(
     slot: &ConnectionSlot,
 ) -> Result<(), Disconnect> {
     let refresh = &connection.refresh;
+    let Caller { shard, service, .. } = &*connection.caller;
     let bytes = if refresh.is_watching() {
         let cutover = async {
-            (refresh.until_close(&connection.shard, queue.drained())).await;
+            (refresh.until_close(shard, queue.drained())).await;
             if !refresh.is_half_closed() {
                 return Err(Disconnect::Cutover);
             }
@@ -204,14 +208,14 @@ async fn read_request(
     } else {
         reader.next_length(|| queue.is_idle()).await?
     };
-    let mut arrived_at = clock::monotonic();
-    connection.service.assign_task();
+    let mut arrived_at = clock::resumed_at();
+    service.assign_task();
     tenants::yield_if_due().await;
-    if connection.shard.is_stopping() {
+    if shard.is_stopping() {
         return Err(Disconnect::Stopping);
     }
     // Responses would name former leaders. Clients ask another broker after a disconnect.
-    if connection.shard.has_hung_disk() {
+    if shard.has_hung_disk() {
         return Err(Disconnect::Io(std::io::Error::other(
             "the broker's disk is hung",
         )));
@@ -227,7 +231,7 @@ async fn read_request(
     if !queue.wait_for_capacity(bytes).await {
         return Err(Disconnect::ClientClosed);
     }
-    let shard = &connection.shard;
+
     let api = reader.peek_api(bytes).await?;
     if api == Some(ApiKey::Produce) && refresh.has_refused() {
         return Err(Disconnect::Cutover);
@@ -236,7 +240,7 @@ async fn read_request(
     if api == Some(ApiKey::SaslHandshake) {
         connection
             .throttle
-            .admit(&connection.service, api, bytes, clock::monotonic())
+            .admit(service, api, bytes, clock::monotonic())
             .await?;
         queue.drained().await;
         let exchange = Exchange::new(
@@ -252,7 +256,7 @@ async fn read_request(
         shard.counters.increment(Counter::Reauthentication);
         return Ok(());
     }
-    if session.user().is_none() {
+    if !session.has_user() {
         shard.counters.increment(Counter::AnonymousRequest);
     }
     let is_admin = !matches!(
@@ -270,17 +274,17 @@ async fn read_request(
         shard.reject_connection();
         return Err(Disconnect::ConnectionLimit);
     }
-    let meter = connection.service.meter();
+    let meter = service.meter();
     if meter.needs_client_id() {
         meter.set_client_id(reader.peek_client_id(bytes).await?);
     }
-    let throttled_from = clock::monotonic();
+    let throttled_from = clock::resumed_at();
     let (throttle, admitted) = connection
         .throttle
-        .admit(&connection.service, api, bytes, throttled_from)
+        .admit(service, api, bytes, throttled_from)
         .await?;
     // A tenant above its quota must not raise the broker's latency.
-    arrived_at.0 += clock::monotonic().0.saturating_sub(throttled_from.0);
+    arrived_at.0 += clock::resumed_at().0.saturating_sub(throttled_from.0);
     let mut reservation = if is_admin && bytes <= ADMIN_REQUEST_BYTES {
         let unqueued = async {
             queue.drained().await;
@@ -303,8 +307,72 @@ async fn read_request(
     if api == Some(ApiKey::Produce) && bytes < LARGE_PUBLISH_BYTES {
         end_stage().await;
     }
-    let started =
-        start_request(connection, queue, frame, is_oversized, throttle, arrived_at).await?;
+    let started = match decode_request_header(frame, DecodeLimits::REQUEST) {
+        Ok((header, body)) => {
+            let mut call = Call {
+                caller: Rc::clone(&connection.caller),
+                arrived_at,
+                version: header.version,
+                correlation_id: header.correlation_id,
+                is_oversized,
+                throttle,
+                // A response repeats the names of its request, and is encoded into a buffer of its own.
+                covered_bytes: 2 * body.len(),
+            };
+            let api = header.api;
+            shard.counters.count_kafka_request(api.code(), api.name());
+            if api == ApiKey::Produce {
+                connection.library.observe_client_id(header.client_id);
+
+                match ProduceView::new(body, call.version, request_limits::entries_max(&call)) {
+                    Ok(request) => {
+                        let size = Measurement {
+                            entries: request.topics + request.partitions,
+                            ..Measurement::default()
+                        };
+                        let entry_reservation = match request_limits::entry_bytes(api, &size) {
+                            Some(bytes) => Some(
+                                Box::pin(request_limits::reserve_entries(
+                                    &mut call, api, bytes, queue,
+                                ))
+                                .await,
+                            ),
+                            None => None,
+                        };
+                        call.check_session(api)?;
+                        let mut publishing = Publishing::new(call, refresh, request);
+                        publishing.submit(&connection.producer).await;
+                        Started {
+                            pending: publishing.respond(),
+                            entry_reservation,
+                            is_barrier: false,
+                        }
+                    }
+                    Err(body) => Box::pin(refuse_produce(queue, call, body)).await?,
+                }
+            } else {
+                // Boxing keeps the state of all other handlers out of a publish's future.
+                Box::pin(start_request(
+                    connection,
+                    queue,
+                    call,
+                    api,
+                    header.client_id,
+                    body,
+                ))
+                .await?
+            }
+        }
+        Err(HeaderError::UnsupportedVersion {
+            api: ApiKey::ApiVersions,
+            correlation_id,
+            ..
+        }) => {
+            let response = encode_unsupported_api_versions(correlation_id)?;
+            Started::ready(ResponseAction::Send(response, None))
+        }
+        Err(error) => return Err(error.into()),
+    };
     queue.push(InFlightRequest {
         share: tenants::current(),
         pending: started.pending,
@@ -321,78 +389,43 @@ async fn read_request(
 /// A request that its handler has started, or that was rejected.
 struct Started {
     pending: Pending,
-    entry_reservation: Option<Reservation>,
+    entry_reservation: Option<Box<Reservation>>,
     is_barrier: bool,
 }
 
-/// Decodes and starts a request. On return, its batches are queued in order on the owning cores.
-async fn start_request(
-    connection: &Connection,
-    queue: &ResponseQueue,
-    frame: Bytes,
-    is_oversized: bool,
-    throttle: Throttle,
-    arrived_at: Monotonic,
-) -> Result<Started, Disconnect> {
-    let (header, body) = match decode_request_header(frame, DecodeLimits::REQUEST) {
-        Ok(decoded) => decoded,
-        Err(HeaderError::UnsupportedVersion {
-            api: ApiKey::ApiVersions,
-            correlation_id,
-            ..
-        }) => {
-            let response =
-                encode_unsupported_api_versions(correlation_id).map_err(Disconnect::Encode)?;
-            return Ok(Started {
-                pending: Pending::Ready(ResponseAction::Send(response, None)),
-                entry_reservation: None,
-                is_barrier: false,
-            });
-        }
-        Err(error) => return Err(Disconnect::Header(error)),
-    };
-    let call = Call {
-        shard: Rc::clone(&connection.shard),
-        service: connection.service.clone(),
-        arrived_at,
-        peer: connection.stream.peer_address(),
-        is_tls: connection.stream.is_tls(),
-        addressing: connection.addressing,
-        version: header.version,
-        correlation_id: header.correlation_id,
-        is_oversized,
-        throttle,
-        // A response repeats the names of its request, and is encoded into a buffer of its own.
-        covered_bytes: 2 * body.len(),
-        response_memory: Rc::clone(&connection.response_memory),
-    };
-    let api = header.api;
-    let counters = &connection.shard.counters;
-    counters.count_kafka_request(api.code(), api.name());
-    if api == ApiKey::Produce
-        && let Some(plan) = request_limits::decode_small(&call, &body)
-    {
-        call.check_session(api)?;
-        return Ok(Started {
-            pending: dispatch::start_produce(connection, call, header.client_id, plan, body).await,
+impl Started {
+    fn ready(action: ResponseAction) -> Self {
+        Self {
+            pending: Pending::ready(action),
             entry_reservation: None,
             is_barrier: false,
-        });
+        }
     }
-    // Boxing keeps the state of all other handlers out of a publish's future.
-    Box::pin(start_measured(
-        connection,
-        queue,
-        call,
-        api,
-        header.client_id,
-        body,
-    ))
-    .await
 }
 
-/// Starts a request once it is known to be within the limits, and has the memory for its entries.
-async fn start_measured(
+/// Names the limit that a Produce request exceeds. If there is none, the request is malformed.
+async fn refuse_produce(
+    queue: &ResponseQueue,
+    mut call: Call,
+    body: Bytes,
+) -> Result<Started, Disconnect> {
+    let api = ApiKey::Produce;
+    let (size, entry_reservation) = measure_and_reserve(queue, &mut call, api, &body).await?;
+    let Some(limit) = size.exceeded else {
+        let decoded = ProduceRequest::decode(body, call.version, DecodeLimits::REQUEST);
+        return Err(decoded
+            .err()
+            .map_or(Disconnect::UnexpectedApi(api), Disconnect::from));
+    };
+    let action = request_limits::respond(&call, api, body, limit);
+    Ok(Started {
+        entry_reservation,
+        ..Started::ready(action)
+    })
+}
+
+/// Starts any other request.
+async fn start_request(
     connection: &Connection,
     queue: &ResponseQueue,
     mut call: Call,
@@ -400,18 +433,32 @@ async fn start_measured(
     client_id: Option<WireString>,
     body: Bytes,
 ) -> Result<Started, Disconnect> {
-    let size = request_limits::check(&call, api, &body)?;
-    let entry_reservation = request_limits::reserve_entries(&mut call, api, size, queue).await;
+    let (size, entry_reservation) = measure_and_reserve(queue, &mut call, api, &body).await?;
     let pending = match size.exceeded {
-        Some(limit) => Pending::Ready(request_limits::respond(&call, api, body, limit)),
+        Some(limit) => Pending::ready(request_limits::respond(&call, api, body, limit)),
         None => dispatch::handle_request(connection, call, api, client_id, body).await?,
     };
     Ok(Started {
         pending,
         entry_reservation,
         is_barrier: dispatch::is_barrier(api, size.entries)
-            || throttle::is_charged_late(&connection.service, api),
+            || throttle::is_charged_late(&connection.caller.service, api),
     })
+}
+
+/// Measures a request, and waits for the memory of its entries.
+async fn measure_and_reserve(
+    queue: &ResponseQueue,
+    call: &mut Call,
+    api: ApiKey,
+    body: &Bytes,
+) -> Result<(Measurement, Option<Box<Reservation>>), DecodeError> {
+    let size = request_limits::check(call, api, body)?;
+    let reservation = match request_limits::entry_bytes(api, &size) {
+        Some(bytes) => Some(request_limits::reserve_entries(call, api, bytes, queue).await),
+        None => None,
+    };
+    Ok((size, reservation))
 }
 
 /// Sends the responses in request order. On failure, aborts the stream, which also stops the reader
@@ -435,7 +482,7 @@ async fn write_loop(
         tenants::assign(share);
         tenants::yield_if_due().await;
         let action = match pending {
-            Pending::Ready(action) => action,
+            Pending::Ready(action) => *action,
             Pending::Deferred(response) => response.await,
         };
         let sent = match action {

@@ -7,7 +7,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
-use corelog_net::kafka::produce::ProducePlan;
+
 use corelog_runtime::tenants::ENTRIES_PER_POLL;
 use corelog_wire::{
     ApiKey, ApiVersionsRequest, DecodeLimits, JoinGroupRequest, Message, MetadataRequest, Reader,
@@ -18,9 +18,7 @@ use futures_util::future::LocalBoxFuture;
 use super::connection::Connection;
 use super::sasl;
 use crate::kafka::call::{Call, Disconnect, ErasedResponse, Pending, ResponseAction};
-use crate::{
-    cluster, fetch, groups, mirror, payloads, produce, share, tenants, topics, transactions,
-};
+use crate::{cluster, fetch, groups, mirror, payloads, share, tenants, topics, transactions};
 
 /// Whether later requests of the connection wait until this one completes. Fetch responses can be
 /// large, and a client that does not read them could otherwise accumulate many. The other APIs are
@@ -55,27 +53,6 @@ pub(super) const fn is_barrier(api: ApiKey, entries: usize) -> bool {
     )
 }
 
-/// Starts a Produce request, which was decoded from `body`.
-#[inline(always)]
-pub(super) fn start_produce(
-    connection: &Connection,
-    call: Call,
-    client_id: Option<WireString>,
-    plan: ProducePlan,
-    body: Bytes,
-) -> impl Future<Output = Pending> {
-    connection.library.observe_client_id(client_id.as_ref());
-    // The log takes over a buffer that is not shared. With several batches, the last would keep the whole frame in the cache.
-    let frame = (plan.partitions.len() > 1).then_some(body);
-    produce::kafka::produce(
-        &connection.producer_order,
-        &connection.refresh,
-        call,
-        plan,
-        frame,
-    )
-}
-
 /// Decodes the request body and calls the API's handler.
 ///
 /// # Errors
@@ -90,10 +67,6 @@ pub(super) async fn handle_request(
     call.check_session(api)?;
     let version = call.version;
     Ok(match api {
-        ApiKey::Produce => {
-            let plan = ProducePlan::decode(body.clone(), version)?;
-            Box::pin(start_produce(connection, call, client_id, plan, body)).await
-        }
         ApiKey::Fetch => {
             let reader = call.reader(client_id);
             let request = decode(body, version)?;
@@ -231,8 +204,8 @@ pub(super) async fn handle_request(
         ApiKey::GrowMirror => deferred(call, body, mirror::grow)?,
         ApiKey::AppendMirror => deferred(call, body, mirror::append)?,
         ApiKey::SaslAuthenticate => immediate(call, body, sasl::out_of_sequence)?,
-        ApiKey::SaslHandshake => {
-            // The connection handles SaslHandshake and the exchange that follows it.
+        ApiKey::Produce | ApiKey::SaslHandshake => {
+            // The connection starts these itself.
             return Err(Disconnect::UnexpectedApi(api));
         }
     })
@@ -301,5 +274,5 @@ fn defer_erased(call: Call, api: ApiKey, is_listing: bool, handler: ErasedHandle
 /// for all topics has three.
 pub(super) fn decode<M: Message>(body: Bytes, version: i16) -> Result<M, Disconnect> {
     let mut reader = Reader::new(body, DecodeLimits::REQUEST);
-    M::read_body(&mut reader, version).map_err(Disconnect::Body)
+    M::read_body(&mut reader, version).map_err(Disconnect::from)
 }

@@ -77,6 +77,7 @@ impl FrameReader {
     ///
     /// # Errors
     /// If the connection is closed, idle or broken, or the length is invalid.
+    #[inline(always)]
     pub async fn next_length(&mut self, is_idle: impl Fn() -> bool) -> Result<usize, Disconnect> {
         if let Some(length) = self.unread_length.take() {
             return Ok(length);
@@ -91,7 +92,7 @@ impl FrameReader {
         let mut prefix = [0; PREFIX_BYTES];
         prefix.copy_from_slice(&self.buffer[self.start..self.start + PREFIX_BYTES]);
         self.start += PREFIX_BYTES;
-        frame_length(prefix, FRAME_BYTES_MAX).map_err(Disconnect::Frame)
+        frame_length(prefix, FRAME_BYTES_MAX).map_err(|error| Disconnect::Frame(error.into()))
     }
 
     /// Receives the first bytes of a frame into the empty buffer. `since` is the start of the idle timeout.
@@ -112,7 +113,7 @@ impl FrameReader {
                 Ok(())
             });
         }
-        let since = since.get_or_insert_with(clock::monotonic);
+        let since = since.get_or_insert_with(clock::resumed_at);
         loop {
             ready!(Pin::new(&mut self.idle_timer).poll(context));
             let now = clock::monotonic();
@@ -136,6 +137,7 @@ impl FrameReader {
     ///
     /// # Errors
     /// If the connection is closed, broken or too slow.
+    #[inline(always)]
     pub async fn peek_api(&mut self, length: usize) -> Result<Option<ApiKey>, Disconnect> {
         let count = length.min(2);
         if self.end - self.start < count {
@@ -208,6 +210,7 @@ impl FrameReader {
     ///
     /// # Errors
     /// If the connection is closed, broken or too slow.
+    #[inline(always)]
     pub async fn read_frame(
         &mut self,
         length: usize,
@@ -238,6 +241,7 @@ impl FrameReader {
 
     /// Reads until `frame` holds at least `min_length` of its `length` bytes. It may also read the next frame's prefix: a read that
     /// returns less than it asked for shows that the socket is empty, which otherwise takes another system call.
+    #[inline(always)]
     async fn read_at_least(
         &mut self,
         frame: &mut BytesMut,

@@ -3,7 +3,8 @@
 //! [`sasl`] determines the identity of a new connection. Its requests then take these steps:
 //! 1. [`connection`] reserves memory from the core's budget and reads the frame.
 //! 2. [`request_limits`] checks its strings and entries, and reserves memory for the entries.
-//! 3. [`dispatch`] decodes the request and calls its handler, which calls [`crate::service`].
+//! 3. [`dispatch`] decodes the request and calls its handler, which calls [`crate::service`]. A Produce request is not
+//!    decoded, but read in place.
 //! 4. The pending response joins the connection's [`response_queue`].
 //! 5. A writer task awaits the responses in request order and sends them. A large one first waits
 //!    for its [`crate::kafka::response_memory`], and the [`response_writer`] disconnects a client that reads too slowly.

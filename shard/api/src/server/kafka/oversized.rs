@@ -69,7 +69,7 @@ impl Filter<'_> {
     async fn consume(&mut self, count: usize, keep: bool) -> Result<(), Disconnect> {
         let end = self.consumed.saturating_add(count);
         if end > self.length {
-            return Err(Disconnect::Body(DecodeError::Truncated {
+            return Err(Disconnect::from(DecodeError::Truncated {
                 needed: count,
                 remaining: self.length - self.consumed,
             }));
@@ -110,7 +110,7 @@ impl Filter<'_> {
                 return Ok(value);
             }
         }
-        Err(Disconnect::Body(DecodeError::VarintOverflow))
+        Err(Disconnect::from(DecodeError::VarintOverflow))
     }
 
     /// A length prefix, `width` bytes wide unless compact. Null counts as zero.

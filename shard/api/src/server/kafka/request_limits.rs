@@ -4,7 +4,7 @@
 //! entries of a request therefore reserve memory in addition to its frame.
 
 use bytes::Bytes;
-use corelog_net::kafka::produce::ProducePlan;
+
 use corelog_wire::frame::encode_any_response;
 use corelog_wire::rejection::reject;
 use corelog_wire::schema::{Measurement, measure};
@@ -35,26 +35,19 @@ const UNRESERVED_BYTES_MAX: usize = 128 << 10;
 /// its connection.
 const PIPELINED_DIVISOR: usize = 64;
 
-/// Decodes a Produce request that is within all limits and needs no memory for its entries. This spares it [`check`].
-pub(super) fn decode_small(call: &Call, body: &Bytes) -> Option<ProducePlan> {
-    let budget_bytes = call.shard.settings().resources.memory_bytes;
-    let entries_max = budget_bytes.min(UNRESERVED_BYTES_MAX) / ENTRY_BYTES;
-    ProducePlan::decode_small(body.clone(), call.version, entries_max)
+/// The most entries that a request may have.
+pub(super) fn entries_max(call: &Call) -> usize {
+    call.shard.settings().resources.memory_bytes / ENTRY_BYTES
 }
 
 /// Counts the entries of a request, and finds a limit that it exceeds.
 pub(super) fn check(call: &Call, api: ApiKey, body: &Bytes) -> Result<Measurement, DecodeError> {
-    let budget_bytes = call.shard.settings().resources.memory_bytes;
-    measure(api, call.version, body.clone(), budget_bytes / ENTRY_BYTES)
+    measure(api, call.version, body.clone(), entries_max(call))
 }
 
-/// Waits for the memory of a request's entries.
-pub(super) async fn reserve_entries(
-    call: &mut Call,
-    api: ApiKey,
-    size: Measurement,
-    queue: &ResponseQueue,
-) -> Option<Reservation> {
+/// The memory that the entries of a request must reserve, in bytes, if they are not few.
+#[inline(always)]
+pub(super) fn entry_bytes(api: ApiKey, size: &Measurement) -> Option<usize> {
     let mut bytes = size.entries * ENTRY_BYTES;
     if fans_out(api) {
         bytes += size.entries.min(IN_FLIGHT_REQUESTS_MAX) * IN_FLIGHT_BYTES;
@@ -63,9 +56,16 @@ pub(super) async fn reserve_entries(
         let copies_bytes = size.entries * GROUP_ID_COPIES * size.group_id_bytes.min(NAME_BYTES_MAX);
         bytes += copies_bytes.min(GROUP_ID_COPIES_BYTES_MAX);
     }
-    if bytes <= UNRESERVED_BYTES_MAX {
-        return None;
-    }
+    (bytes > UNRESERVED_BYTES_MAX).then_some(bytes)
+}
+
+/// Waits for the result of [`entry_bytes`].
+pub(super) async fn reserve_entries(
+    call: &mut Call,
+    api: ApiKey,
+    bytes: usize,
+    queue: &ResponseQueue,
+) -> Box<Reservation> {
     let pool = match api {
         ApiKey::Fetch | ApiKey::ShareFetch => Pool::FetchEntries,
         _ => Pool::Entries,
@@ -75,7 +75,7 @@ pub(super) async fn reserve_entries(
         queue.drained().await;
     }
     call.covered_bytes += bytes;
-    Some(call.shard.pools.reserve(pool, bytes).await)
+    Box::new(call.shard.pools.reserve(pool, bytes).await)
 }
 
 /// Whether the handler sends one request to a core for each entry.
@@ -110,6 +110,6 @@ pub(super) fn respond(call: &Call, api: ApiKey, body: Bytes, limit: Limit) -> Re
     });
     match encoded {
         Some(encoded) => ResponseAction::Send(encoded, None),
-        None => ResponseAction::Close(Disconnect::Limit(limit)),
+        None => ResponseAction::Close(Disconnect::Limit(limit.into())),
     }
 }

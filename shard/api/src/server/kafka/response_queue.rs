@@ -31,7 +31,7 @@ pub(super) struct InFlightRequest {
     /// Memory reserved for the request until its response is sent.
     pub reservation: Reservation,
     /// Memory reserved for the entries of the request, if it has many.
-    pub entry_reservation: Option<Reservation>,
+    pub entry_reservation: Option<Box<Reservation>>,
     /// Size of the request frame.
     pub bytes: usize,
     /// Whether later requests must wait for this one.
@@ -77,8 +77,8 @@ impl ResponseQueue {
     }
 
     /// Waits until a request of `bytes` may be read. Returns `false` if the queue is closed.
-    pub async fn wait_for_capacity(&self, bytes: usize) -> bool {
-        poll_fn(|context| {
+    pub fn wait_for_capacity(&self, bytes: usize) -> impl Future<Output = bool> {
+        poll_fn(move |context| {
             let mut state = self.state.borrow_mut();
             if state.is_closed {
                 return Poll::Ready(false);
@@ -92,7 +92,6 @@ impl ResponseQueue {
             state.reader = Some(context.waker().clone());
             Poll::Pending
         })
-        .await
     }
 
     /// Adds the next request.
@@ -101,7 +100,7 @@ impl ResponseQueue {
         let mut writer = self.state.borrow_mut().writer.take();
         if let (Some(waker), Pending::Deferred(response)) = (&writer, &mut request.pending) {
             match response.as_mut().poll(&mut Context::from_waker(waker)) {
-                Poll::Ready(action) => request.pending = Pending::Ready(action),
+                Poll::Ready(action) => request.pending = Pending::ready(action),
                 Poll::Pending => writer = None,
             }
         }
@@ -121,7 +120,7 @@ impl ResponseQueue {
     }
 
     /// Waits for the oldest queued request and removes it.
-    pub async fn next(&self) -> InFlightRequest {
+    pub fn next(&self) -> impl Future<Output = InFlightRequest> {
         poll_fn(|context| {
             let mut state = self.state.borrow_mut();
             match state.queue.pop_front() {
@@ -132,7 +131,6 @@ impl ResponseQueue {
                 }
             }
         })
-        .await
     }
 
     /// Waits until all responses are sent or the queue is closed. Only the reader task may call

@@ -35,10 +35,16 @@ impl ResponseWriter {
     ///
     /// # Errors
     /// If the connection is broken, or the client reads too slowly.
+    #[inline(always)]
     pub async fn send(&mut self, response: EncodedBytes) -> Result<(), Disconnect> {
         self.pace.add_bytes(response.bytes_len());
-        let mut parts = response.into_chunks();
-        let mut write = pin!(self.stream.write_all_parts(&mut parts));
+        let stream = &self.stream;
+        let mut write = pin!(async move {
+            match response.as_contiguous() {
+                Some(bytes) => stream.write_all(bytes).await,
+                None => stream.write_all_parts(&mut response.into_chunks()).await,
+            }
+        });
         // Nearly every response fits into the socket's buffer, and then needs neither the clock nor a timer.
         let mut written = poll_once(write.as_mut()).await;
         let mut now = Monotonic::default();

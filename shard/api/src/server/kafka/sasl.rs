@@ -124,12 +124,12 @@ impl<'a> Exchange<'a> {
     pub async fn authenticate(mut self, length: usize) -> Result<Service, Disconnect> {
         let result = timeout(LOGIN_TIMEOUT, self.run(length)).await;
         let result = result.ok_or(Disconnect::SlowSender)?;
-        let (error_code, message) = match result {
+        let (error_code, message) = match &result {
             Err(Disconnect::Authentication(error)) => {
                 self.session
-                    .record_failure(self.mechanism, &self.user, error);
+                    .record_failure(self.mechanism, &self.user, **error);
                 // Clients treat SASL_AUTHENTICATION_FAILED as fatal, but retry after a disconnect.
-                if matches!(error, AuthError::Unavailable(_) | AuthError::Stale) {
+                if matches!(**error, AuthError::Unavailable(_) | AuthError::Stale) {
                     return result;
                 }
                 (
@@ -188,7 +188,9 @@ impl<'a> Exchange<'a> {
                 self.respond(&crate::cluster::kafka::api_versions(&request))
                     .await
             }
-            Err(Disconnect::Header(HeaderError::UnsupportedVersion { correlation_id, .. })) => {
+            Err(Disconnect::Header(error))
+                if let HeaderError::UnsupportedVersion { correlation_id, .. } = *error =>
+            {
                 self.write(encode_unsupported_api_versions(correlation_id))
                     .await
             }
@@ -286,8 +288,7 @@ impl<'a> Exchange<'a> {
 
     async fn read_request<R: Request>(&mut self, length: usize) -> Result<R, Disconnect> {
         let frame = self.read_frame(length).await?;
-        let (header, body) =
-            decode_request_header(frame, DecodeLimits::REQUEST).map_err(Disconnect::Header)?;
+        let (header, body) = decode_request_header(frame, DecodeLimits::REQUEST)?;
         if header.api != R::API {
             if header.api == ApiKey::SaslHandshake {
                 self.request = Some(header);
@@ -331,7 +332,7 @@ impl<'a> Exchange<'a> {
     }
 
     async fn write(&self, frame: Result<EncodedBytes, EncodeError>) -> Result<(), Disconnect> {
-        let frame = frame.map_err(Disconnect::Encode)?.into_bytes();
+        let frame = frame?.into_bytes();
         Ok(self.stream.write_all(&frame).await?)
     }
 }

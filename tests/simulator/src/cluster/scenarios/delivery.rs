@@ -513,7 +513,7 @@ fn delay_beyond_retention(world: &mut World, variant: u64) -> CheckResult {
     let delay_ms = [12_000, 3_000][variant as usize];
     let batch = record(world, "alice", Some("reminder"), Some(delay_ms));
     let now = world.true_time();
-    let rules = PublishRules::for_topic(&world.plan.topics[0].settings, now);
+    let rules = PublishRules::for_topic(&world.plan.topics[0].settings).at(now);
     let mut validator = BatchValidator::new(batch.bytes.clone(), rules);
     let mut result = validator.step(1 << 20);
     while matches!(result, Ok(Progress::More)) {
