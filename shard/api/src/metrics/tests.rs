@@ -32,8 +32,7 @@ fn latency() -> (LatencyMetrics, TenantLatencies) {
         stages: Default::default(),
     };
     let mut latencies = Latencies::default();
-    latencies.record_publish(sample);
-    latencies.record_for_tenant(TenantId(1), sample, |_| true);
+    assert!(latencies.record_publish(TenantId(1), sample));
     let report = latencies.report(&Selection::Broker([TenantId(1)].into()));
     let of_tenants = TenantLatencies {
         names: [(TenantId(1), "shop".into())].into(),
