@@ -62,13 +62,18 @@ pub fn lease_request(
     if request.is_renew_ack && limits != [0; 4] {
         return Err(Rejection::InvalidRequest);
     }
+    let bytes_max = usize::try_from(request.max_bytes).unwrap_or(0);
+    // As in Kafka, the first batch may exceed any limit but zero.
+    let messages_max = if bytes_max == 0 {
+        0
+    } else {
+        request.max_records
+    };
     Ok(LeaseRequest {
-        messages_max: u32::try_from(request.max_records)
+        messages_max: u32::try_from(messages_max)
             .unwrap_or(0)
             .min(UNACKNOWLEDGED_MAX),
-        bytes_max: usize::try_from(request.max_bytes)
-            .unwrap_or(0)
-            .clamp(1, FETCH_BYTES_MAX),
+        bytes_max: bytes_max.min(FETCH_BYTES_MAX),
         lease_ms: lease_duration(request.lease_ms, group_lease_ms)?,
         session: None,
         is_combined: false,

@@ -166,6 +166,22 @@ fn default_acquire_mode_completes_a_nearly_complete_batch() {
 }
 
 #[test]
+fn fetch_of_zero_bytes_acknowledges_and_acquires_nothing() {
+    let fixture = Fixture::standalone();
+    let [mut member, _] = members(&fixture, "jobs", "partition");
+    assert_eq!(member.acquire(1), [(0, 1)]);
+    let request = ShareFetchRequest {
+        max_bytes: 0,
+        ..member.fetch_request(8, &[range(0, 0, &[AcknowledgementBatch::ACCEPT])])
+    };
+    member.epoch += 1;
+    let data = partition(member.call(&request));
+    assert_eq!(data.acknowledge_error_code, ErrorCode::NONE);
+    assert_eq!(acquired(&data), []);
+    assert_eq!(member.acquire(1), [(1, 1)]);
+}
+
+#[test]
 fn gap_for_a_real_record_releases_it() {
     let fixture = Fixture::standalone();
     let [mut member, _] = members(&fixture, "jobs", "partition");
