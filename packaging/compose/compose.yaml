@@ -6,7 +6,7 @@
 name: corelog
 
 x-container: &container
-  image: ${CORELOG_IMAGE:-corelog:0.1.0}
+  image: ${CORELOG_IMAGE:-corelog:0.2.0}
   restart: unless-stopped
   read_only: true
   cap_drop: [ALL]
