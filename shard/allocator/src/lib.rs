@@ -18,7 +18,7 @@ static ALLOCATOR: IoAllocator<Jemalloc> = IoAllocator(Jemalloc);
 /// It also caches only 20 blocks of the size of a small request, which are fewer than one step frees.
 #[allow(unsafe_code)]
 #[unsafe(export_name = "_rjem_malloc_conf")]
-static OPTIONS: &u8 = &b"tcache_gc_incr_bytes:4194304,tcache_nslots_small_min:64\0"[0];
+static OPTIONS: &u8 = &b"tcache_gc_incr_bytes:4194304,tcache_ncached_max:2560-14336:40\0"[0];
 
 /// Binds the calling thread to a new arena, so that it does not reuse pages that threads on other NUMA
 /// nodes have touched. See `arenas.create` and `thread.arena` in jemalloc(3).

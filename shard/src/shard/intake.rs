@@ -26,9 +26,6 @@ use super::{Responder, Shard};
 use crate::counters::Counter;
 use crate::mesh::ToCore;
 
-/// How often a request ends a stage before its publishes arrive here.
-const REQUEST_STAGES: usize = 2;
-
 /// Who receives the results of a group of publishes.
 pub(super) enum Recipient {
     /// The sender of the group.
@@ -95,10 +92,10 @@ impl Shard {
                 return;
             }
         } else {
-            // The requests that have arrived meanwhile are on their way through the stages, and would otherwise need a second write.
-            for _ in 0..=REQUEST_STAGES {
-                end_stage().await;
-            }
+            // The requests that have arrived meanwhile are read in one stage and validated in the next. Without waiting for
+            // both, they would need a second write.
+            end_stage().await;
+            end_stage().await;
         }
         self.close_window(window);
     }

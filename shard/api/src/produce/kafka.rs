@@ -3,6 +3,7 @@
 mod known_topics;
 
 use std::cell::RefCell;
+use std::pin::pin;
 use std::rc::Rc;
 
 use corelog_batch::BatchError;
@@ -111,7 +112,7 @@ impl Publishing {
     /// Validates the batches, and queues them in order on the cores of their partitions.
     #[inline(always)]
     pub async fn submit(&mut self, producer: &ProducerState) {
-        // The request is now decoded and admitted, and its batches remain.
+        // The request is now read and admitted. A large one is validated while it is still in the CPU's cache.
         if self.call.covered_bytes < 2 * LARGE_PUBLISH_BYTES {
             end_stage().await;
         }
@@ -156,9 +157,10 @@ impl Publishing {
                         Ok(partition) => partition,
                         Err(rejection) => break 'submit Err(Failure::of(rejection)),
                     };
-                    let outcome = produce
-                        .submit(target, partition, records, submission.follows_rejected)
-                        .await;
+                    let follows_rejected = submission.follows_rejected;
+                    // Awaiting the future itself would first copy all of its state.
+                    let outcome =
+                        pin!(produce.submit(target, partition, records, follows_rejected)).await;
                     if let Some((id, check)) = produce.take_key_check() {
                         let is_reminded =
                             self.refresh

@@ -5,10 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corelog_engine::intake::LARGE_PUBLISH_BYTES;
 
 use corelog_net::kafka::Addressing;
-use corelog_runtime::{Stream, clock, end_stage, spawn_local, tenants, timeout};
+use corelog_runtime::{Stream, clock, spawn_local, tenants, timeout};
 use corelog_wire::frame::{HeaderError, decode_request_header, encode_unsupported_api_versions};
 use corelog_wire::schema::Measurement;
 use corelog_wire::{
@@ -303,10 +302,6 @@ async fn read_request(
         return Err(Disconnect::TooLarge(bytes));
     };
     refresh.on_request(!queue.is_idle());
-    // A large publish is handled while it is still in the CPU's cache.
-    if api == Some(ApiKey::Produce) && bytes < LARGE_PUBLISH_BYTES {
-        end_stage().await;
-    }
     let started = match decode_request_header(frame, DecodeLimits::REQUEST) {
         Ok((header, body)) => {
             let mut call = Call {
