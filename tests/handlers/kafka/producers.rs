@@ -6,7 +6,10 @@ use corelog_fixture::Broker;
 use corelog_harness::{http, kafka, message_api};
 use corelog_node::AutoOr;
 use corelog_steps::kafka::TOPIC;
-use corelog_wire::{ErrorCode, InitProducerIdRequest};
+use corelog_steps::message;
+use corelog_wire::{
+    ErrorCode, InitProducerIdRequest, PartitionProduceData, ProduceRequest, TopicProduceData,
+};
 
 use super::Fixture;
 
@@ -38,6 +41,31 @@ fn batch_cannot_overtake_one_rejected_before_topic_creation() {
     assert_eq!(produce(1), (ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, -1));
     assert_eq!(produce(0), (ErrorCode::NONE, 0));
     assert_eq!(produce(1), (ErrorCode::NONE, 1));
+}
+
+#[test]
+fn response_lists_consecutive_entries_of_a_topic_together() {
+    let mut fixture = Fixture::start();
+    let entry = |name: &str| {
+        let partition = message!(PartitionProduceData {
+            records: batch((-1, -1), -1)
+        });
+        message!(TopicProduceData {
+            name: name,
+            partition_data: [partition]
+        })
+    };
+    // The second value of `acks` is invalid, and rejects the whole request.
+    for acks in [-1_i16, 2] {
+        let request = message!(ProduceRequest {
+            acks: acks,
+            timeout_ms: 30_000,
+            topic_data: ["absent", "absent", TOPIC, TOPIC, "absent"].map(entry)
+        });
+        let topics = fixture.kafka.request(&request, 9).unwrap().responses;
+        let sizes = topics.iter().map(|topic| topic.partition_responses.len());
+        assert_eq!(Vec::from_iter(sizes), [2, 2, 1]);
+    }
 }
 
 #[test]

@@ -21,7 +21,7 @@ use corelog_net::kafka::produce::{
 };
 use corelog_runtime::tenants::consume_budget;
 use corelog_runtime::{clock, end_stage};
-use corelog_wire::{ApiKey, ErrorCode, ProduceView};
+use corelog_wire::{ApiKey, ErrorCode, ProduceTopic, ProduceView};
 
 use self::known_topics::{KnownTopic, KnownTopics};
 use super::service::{PendingPublish, Produce};
@@ -118,22 +118,23 @@ impl Publishing {
         }
         let mut first = 0;
         while let Some(topic) = self.request.next_topic() {
-            let topic = match self.admitted {
-                Ok(_) => producer.topics.borrow_mut().find(&self.call, topic),
-                Err(rejection) => Rc::new(KnownTopic {
-                    key: topic.into(),
-                    target: Err(rejection),
-                }),
+            let topic = match self.entries.last() {
+                // A response lists a topic once for consecutive entries.
+                Some(last) if ProduceTopic::from(&last.topic.key) == topic => {
+                    Rc::clone(&last.topic)
+                }
+                _ => {
+                    self.topics += 1;
+                    first = self.entries.len();
+                    match self.admitted {
+                        Ok(_) => producer.topics.borrow_mut().find(&self.call, topic),
+                        Err(rejection) => Rc::new(KnownTopic {
+                            key: topic.into(),
+                            target: Err(rejection),
+                        }),
+                    }
+                }
             };
-            // A response lists a topic once for consecutive entries.
-            if self
-                .entries
-                .last()
-                .is_none_or(|last| !Rc::ptr_eq(&last.topic, &topic))
-            {
-                self.topics += 1;
-                first = self.entries.len();
-            }
             while let Some((index, records)) = self.request.next_partition() {
                 consume_budget().await;
                 let order_key = || (topic.key.clone(), index);
