@@ -41,6 +41,8 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # The upgrade tests build an earlier release.
+          fetch-depth: 0
       - uses: ./.github/actions/setup
       - uses: actions/setup-java@v5
         with:

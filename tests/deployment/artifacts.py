@@ -1,23 +1,22 @@
 #!/usr/bin/env python3
-"""Checks the output of packaging/build-release, and runs docs/quick-start.md against the package and the image.
+"""Checks the output of packaging/build-release, and follows the README and docs/quick-start.md with it.
 
 Usage, as root: tests/deployment/artifacts.py SCRATCH_DIRECTORY ABSOLUTE_ARTIFACT_DIRECTORY
 
 The test has its own network namespace, so the examples run with the ports that the page gives.
 """
 
-import contextlib
 import filecmp
 import json
 import os
 import re
 import shlex
-import signal
 import subprocess
 import sys
 from pathlib import Path
 
 from containers import PACKAGING, TIMEOUT_S, USER, WORKDIR, main, run, wait_for, write_file
+from tour import Terminal, blocks, follow_tour
 
 QUICK_START = (PACKAGING.parent / "docs/quick-start.md").read_text()
 ARTIFACTS = Path(sys.argv[2])
@@ -30,39 +29,11 @@ def artifact(pattern):
 
 
 def examples(heading):
-    section = QUICK_START.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    return re.findall(r"```sh\n(.*?)```", section, re.S)
+    return blocks(QUICK_START, heading)
 
 
 def newest_process():
     return int(run("pgrep", "--newest", "--exact", "corelog"))
-
-
-class Terminal:
-    """A shell in the directory `name`, whose `corelog` command is in `programs`."""
-
-    def __init__(self, name, programs):
-        self.name = name
-        self.options = {"cwd": name, "env": {**os.environ, "PATH": f"{Path(programs).resolve()}:{os.environ['PATH']}"}}
-
-    def run(self, script, *expected):
-        output = run("bash", "-exo", "pipefail", "-c", script, stdin=subprocess.DEVNULL, **self.options)
-        for text in expected:
-            assert text in output, f"{script}did not print {text!r}:\n{output}"
-        return output
-
-    @contextlib.contextmanager
-    def serving(self, command, ready="ready: "):
-        """Starts `command` and waits until it prints `ready`. Afterward, it must stop cleanly on SIGTERM."""
-        log = Path(f"{self.name}.log")
-        with log.open("w") as file:
-            process = subprocess.Popen(shlex.split(command), stdin=subprocess.DEVNULL, stdout=file, stderr=file, **self.options)
-        wait_for(f"{command} is ready", lambda: ready in log.read_text() or process.poll() is not None)
-        assert process.poll() is None, f"{command} exited with {process.returncode}"
-        yield
-        # The process may be a wrapper. The PID namespace has no brokers of other tests.
-        os.kill(int(run("pgrep", "--oldest", "--exact", "corelog")), signal.SIGTERM)
-        assert process.wait(TIMEOUT_S) == 0, f"{command} exited with {process.returncode}"
 
 
 def quick_start(terminal, serve, worker_terminal):
@@ -167,6 +138,8 @@ def test():
     run("dpkg-deb", "--extract", artifact("*.deb"), "unpacked")
     check_contents("unpacked")
     assert Path("unpacked/usr/share/man/man1/corelog-bench-publish.1.gz").exists()
+    follow_tour("static binary", ".")
+    follow_tour("Debian package", "unpacked/usr/bin")
     os.mkdir("package")
     package = Terminal("package", "unpacked/usr/bin")
     quick_start(package, "corelog serve --config ../unpacked/etc/corelog/corelog.toml --data-dir data", package)

@@ -19,11 +19,11 @@ OUTPUT = TARGET / "qualification"
 TOOLS = Path(os.environ.get("XDG_CACHE_HOME", Path.home() / ".cache")) / "corelog-tools"
 
 # Development uses low seeds. Raise this for each release.
-FIRST_SEED = 100_000_000
+FIRST_SEED = 200_000_000
 SEEDS_PER_STEP = 500
 CLIENT_GROUPS = ["kafka", "kafka_tools", "languages", "native_client", "openapi", "real_clients"]
 FAULT_GROUPS = ["fault_matrix", "crashes", "faults", "power_cut", "zone_faults"]
-UPGRADE_TESTS = "zones::upgrade::|directories::directories_of_releases"
+UPGRADE_TESTS = "zones::upgrade::|directories::directories_of_releases|.*first_release"
 # The long variants of these groups take half an hour.
 COSTLY_GROUPS = ["request_costs", "size_limits"]
 # The searches of the model checker that take more than a minute.
@@ -225,14 +225,15 @@ def faults(programs, options):
 
 
 def upgrade(programs, options):
-    """A rolling upgrade of three brokers under load, and their rollback. Also the data directories that releases have written."""
+    """Rolling upgrades and rollbacks of three brokers under load, from 0.1.0 and to an imitated next version.
+    Also the examples of 0.1.0, and the data directories that releases have written."""
     return [system_step(programs, options, "upgrade", "system", f"TEST_FILTER=^({UPGRADE_TESTS})")]
 
 
 def system(programs, options):
     """The long variants of the system tests that are not in `faults`, `upgrade` or `clients`, and some tests again with epoll.
     Those of request costs and size limits use their largest inputs only at full size."""
-    steps = system_steps(programs, options, lambda group: group not in CLIENT_GROUPS + FAULT_GROUPS)
+    steps = system_steps(programs, options, lambda group: group not in [*CLIENT_GROUPS, *FAULT_GROUPS, "first_release"])
     return [*steps, system_step(programs, options, "epoll", "epoll")]
 
 
@@ -269,9 +270,9 @@ def licenses(_programs, _options):
 
 def artifacts(programs, options):
     """The Debian package of the release build, the systemd units, the alert rules and the benchmark scripts.
-    At full size, also the build of the release's files, and the quick start against the image and the package."""
+    At full size, also the release's files and `cargo install`, with the README's tour and the quick start."""
     steps = [test_step("tools", "tools", f"TEST_BROKER={release_broker(programs)}", counts={})]
-    return [*steps, test_step("artifacts", "artifacts", counts={})] if options.full else steps
+    return [*steps, *(test_step(part, part, counts={}) for part in ("artifacts", "cargo"))] if options.full else steps
 
 
 def suite(_programs, options):

@@ -90,15 +90,21 @@ def section(size, parts):
     commit = latest_commit(size)
     if not commit:
         return [heading, f"No run of `{SIZES[size]}` is recorded."]
-    table, notes = [], []
+    table, notes, absent = [], [], []
     for part in parts:
         records = load(size, part.__name__, commit).values()
-        table.append("| " + " | ".join(map(str, row(part.__name__, records))) + " |")
+        cells = row(part.__name__, records)
+        if cells[1] == NOT_RUN:
+            absent.append(f"`{part.__name__}`")
+            continue
+        table.append("| " + " | ".join(map(str, cells)) + " |")
         for record in records:
             step = f"`{part.__name__}:{record['step']}`"
             if record["result"] == FAILED:
                 notes.append(f"- {step} failed.")
             notes += [f"- {step} skipped: {skip}" for skip in record.get("skips", [])]
+    if absent:
+        notes.append(f"- Not run: {', '.join(absent)}.")
     return [heading, f"The results of `{SIZES[size]}` on commit {commit}:\n", HEADER, *table, *(["", *notes] if notes else [])]
 
 

@@ -70,7 +70,7 @@ class RunTest(unittest.TestCase):
         self.check("", 0, "other; passed")
         (self.root / "fix").touch()
         second = self.commit()
-        self.check("demo:a", 0, f"(?s)commit {second}:.*demo; incomplete; 1 of 2.*other; not run")
+        self.check("demo:a", 0, f"(?s)commit {second}:.*demo; incomplete; 1 of 2.*Not run: `other`")
         self.assertFalse((self.root / results.DIRECTORY / "default/other.jsonl").exists())
 
     def test_markdown_commit_keeps_the_results(self):

@@ -19,7 +19,7 @@ use corelog_harness::wait;
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
-use crate::readme;
+use crate::{first_release, readme};
 
 /// What every ledger prints for Alice's payments.
 const FIRST_BOOKINGS: [&str; 3] = [
@@ -136,18 +136,29 @@ fn read_page(name: &str) -> String {
 /// A broker with the topic of a language page.
 struct Guide {
     language: &'static str,
+    /// The directory of the examples' programs.
+    programs: PathBuf,
     broker: Broker,
     scratch: Scratch,
 }
 
 impl Guide {
     fn start(language: &'static str) -> Self {
+        let programs = match language {
+            "rust" => binary().unwrap().with_file_name("examples"),
+            _ => launcher(""),
+        };
+        Self::start_with(language, &read_page(language), programs, Options::default())
+    }
+
+    fn start_with(language: &'static str, page: &str, programs: PathBuf, options: Options) -> Self {
         let guide = Self {
             language,
-            broker: Broker::start(Options::default()).unwrap(),
+            programs,
+            broker: Broker::start(options).unwrap(),
             scratch: Scratch::new("corelog-language").unwrap(),
         };
-        guide.shell(readme::examples(&read_page(language), "# ")[0]);
+        guide.shell(readme::examples(page, "# ")[0]);
         guide
     }
 
@@ -160,12 +171,10 @@ impl Guide {
     }
 
     fn example(&self, name: &str) -> Command {
-        self.command(&if self.language == "rust" {
-            let examples = binary().unwrap().with_file_name("examples");
-            examples.join(format!("payments_{name}"))
-        } else {
-            launcher(&format!("{}-{name}", self.language))
-        })
+        self.command(&self.programs.join(match self.language {
+            "rust" => format!("payments_{name}"),
+            language => format!("{language}-{name}"),
+        }))
     }
 
     fn log(&self, name: &str) -> PathBuf {
@@ -203,6 +212,21 @@ impl Guide {
         ]
     }
 
+    /// Checks the page's consumer, after its payments have been published once.
+    fn check_consumer(&self) {
+        let mut consumer = self.start_example("consume");
+        consumer.expect_in_order(&["alice paid 10", "alice paid 20"]);
+        consumer.expect_in_order(&["bob paid 5"]);
+        let mut http = Connection::open(&self.broker.http_address()).unwrap();
+        wait::until("the commits", || {
+            let response = http.request("GET", "/v1/groups/audit", b"").unwrap();
+            let group = response.json().unwrap();
+            let partitions = group["partitions"].as_array().into_iter().flatten();
+            let offsets = partitions.filter_map(|partition| partition["committed_offset"].as_u64());
+            offsets.sum::<u64>() == 3
+        });
+    }
+
     /// Checks the bookings that `ledger` prints for `group`, after the page's payments have been published once.
     fn check_bookings(&self, ledger: &mut Service, group: &str) {
         ledger.expect_in_order(&FIRST_BOOKINGS);
@@ -225,18 +249,7 @@ fn follow_page(language: &'static str) {
     let guide = Guide::start(language);
     run(&mut guide.example("publish"));
 
-    let mut consumer = guide.start_example("consume");
-    consumer.expect_in_order(&["alice paid 10", "alice paid 20"]);
-    consumer.expect_in_order(&["bob paid 5"]);
-    let mut http = Connection::open(&guide.broker.http_address()).unwrap();
-    wait::until("the commits", || {
-        let response = http.request("GET", "/v1/groups/audit", b"").unwrap();
-        let group = response.json().unwrap();
-        let partitions = group["partitions"].as_array().into_iter().flatten();
-        let offsets = partitions.filter_map(|partition| partition["committed_offset"].as_u64());
-        offsets.sum::<u64>() == 3
-    });
-    drop(consumer);
+    guide.check_consumer();
 
     let [port] = free_ports().unwrap();
     let mut bank = Command::new("python3");
@@ -251,6 +264,34 @@ fn run_worker(language: &'static str) {
     let guide = Guide::start(language);
     run(&mut guide.example("publish"));
     guide.check_bookings(&mut guide.start_example("worker"), "ledger");
+}
+
+/// Starts the page of 0.1.0 on a broker of that version, and finishes it after the upgrade.
+fn follow_first_page(language: &'static str) {
+    let page = fs::read_to_string(first_release::file(&format!("source/docs/{language}.md")));
+    let programs = first_release::file(if language == "rust" {
+        "examples"
+    } else {
+        "clients/bin"
+    });
+    let options = Options {
+        program: Some(first_release::file("corelog")),
+        ..Options::default()
+    };
+    let mut guide = Guide::start_with(language, &page.unwrap(), programs, options);
+    run(&mut guide.example("publish"));
+    first_release::upgrade(&mut guide.broker);
+    guide.shell("corelog cluster finalize-upgrade");
+    guide.check_consumer();
+    guide.check_bookings(&mut guide.start_example("worker"), "ledger");
+}
+
+#[test]
+#[ignore = "requires the first release, Maven, Node.js, the Go clients"]
+fn pages_of_the_first_release_work() {
+    for language in ["rust", "python", "go", "java", "typescript"] {
+        follow_first_page(language);
+    }
 }
 
 fn run_generated_client(language: &str) {

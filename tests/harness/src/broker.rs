@@ -105,6 +105,11 @@ impl Broker {
         }
     }
 
+    /// Replaces [`Options::program`] for the next start.
+    pub fn set_program(&mut self, program: PathBuf) {
+        self.options.program = Some(program);
+    }
+
     /// Starts the process with the same ports and data directory, waits until it is ready, and
     /// returns the startup time.
     ///

@@ -1,5 +1,6 @@
 //! Runs the client's examples and checks their output.
 
+use std::path::Path;
 use std::process::Command;
 
 use corelog_client::tokio::Tokio;
@@ -9,11 +10,20 @@ use crate::runtimes::on_tokio;
 
 #[test]
 fn every_example_runs_against_a_fresh_broker() {
+    run_examples(&binary().unwrap().with_file_name("examples"));
+}
+
+#[test]
+#[ignore = "requires the first release"]
+fn examples_of_the_first_release_run_with_this_client() {
+    run_examples(&crate::first_release::file("examples"));
+}
+
+fn run_examples(examples: &Path) {
     let broker = crate::native_client::start_broker();
     on_tokio(corelog_steps::native_client::create_topic::<Tokio>(&broker));
     let opt_in = "corelog topic alter orders -c corelog.inline.max.bytes=256KiB";
     crate::readme::run(opt_in, &broker.kafka_address());
-    let examples = binary().unwrap().with_file_name("examples");
     for (name, expected) in [
         ("topics", "partition 1: offsets 0 to 0"),
         ("publish", "at offset Some(0), durability: one-disk"),

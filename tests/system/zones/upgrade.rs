@@ -2,13 +2,8 @@
 //!
 //! With `--test-feature-level true`, a broker acts as a later version.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::io;
+use std::process::Command;
 use std::time::Duration;
 
 use corelog_engine::metadata::TEST_LEVEL_TOPIC;
@@ -20,66 +15,12 @@ use serde_json::{Value, json};
 
 use super::{PARTITIONS, TOPIC, print_longest_gap};
 use crate::load::Load;
-
-const KEYS: usize = 50;
+use crate::numbered::{Consumer, Publisher, assert_key_order, read_numbers};
 
 /// Restarts a broker as the later version or as the current one.
 fn install(broker: &mut Broker, is_later: bool) -> io::Result<()> {
     broker.set_argument("--test-feature-level", &is_later.to_string());
     broker.restart().map(drop)
-}
-
-/// A consumer process that writes the numbers of its records to a file. It is killed on drop.
-struct Consumer {
-    process: Child,
-    output: PathBuf,
-}
-
-impl Consumer {
-    fn start(mut command: Command, output: &Path) -> Self {
-        let process = command.stdout(File::create(output).unwrap()).spawn();
-        Self {
-            process: process.unwrap(),
-            output: output.to_owned(),
-        }
-    }
-
-    /// Returns the numbers in the order of their first delivery.
-    fn first_deliveries(&mut self) -> Vec<usize> {
-        let status = self.process.try_wait().unwrap();
-        assert!(status.is_none(), "{:?}: {status:?}", self.output);
-        let mut seen = BTreeSet::new();
-        let mut numbers = parse_numbers(&fs::read_to_string(&self.output).unwrap());
-        numbers.retain(|number| seen.insert(*number));
-        numbers
-    }
-}
-
-impl Drop for Consumer {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-/// Each line has a key, a tab and a number. Ignores a last line that is still being written.
-fn parse_numbers(text: &str) -> Vec<usize> {
-    let lines = text.split_inclusive('\n');
-    let lines = lines.filter_map(|line| line.strip_suffix('\n'));
-    let numbers = lines.map(|line| line.split_once('\t').unwrap().1);
-    numbers.map(|number| number.parse().unwrap()).collect()
-}
-
-/// Asserts that each number below `count` appears once, in the order of its key.
-#[track_caller]
-fn assert_key_order(numbers: &[usize], count: usize) {
-    let mut next = BTreeMap::new();
-    for number in numbers {
-        let expected = next.entry(number % KEYS).or_insert(number % KEYS);
-        assert_eq!(number, expected);
-        *expected += KEYS;
-    }
-    assert_eq!(numbers.len(), count);
 }
 
 /// Reads all partitions as a member of a new group, and describes that group, through each broker. Brokers forward the offset
@@ -141,20 +82,8 @@ fn rolling_upgrade_is_transparent_to_clients() {
 
     // This load checks the offset of every acknowledged record.
     let load = Load::start(&zones.addresses(), "offsets", 3);
-    let mut publisher = corelog("publish orders --key-field 1");
-    let mut publisher = publisher.stdin(Stdio::piped()).spawn().unwrap();
-    let mut input = publisher.stdin.take().unwrap();
-    let should_stop = Arc::new(AtomicBool::new(false));
-    let stop_flag = Arc::clone(&should_stop);
-    let writer = std::thread::spawn(move || {
-        let mut count = 0;
-        while !stop_flag.load(Ordering::Relaxed) {
-            writeln!(input, "key {}\t{count}", count % KEYS).unwrap();
-            count += 1;
-            std::thread::sleep(Duration::from_millis(1));
-        }
-        count
-    });
+    let publish = corelog("publish orders --key-field 1");
+    let publisher = Publisher::start(publish, Duration::from_millis(1), 1);
     let scratch = Scratch::new("upgrade").unwrap();
     let mut consumers = ["billing", "workers --share --lease 5s"].map(|group| {
         let arguments = format!("consume orders --from earliest --group {group}");
@@ -162,12 +91,7 @@ fn rolling_upgrade_is_transparent_to_clients() {
     });
     let mut wait_for_progress = || {
         load.wait_for_progress();
-        for consumer in &mut consumers {
-            let before = consumer.first_deliveries().len();
-            wait::until("the group advances", || {
-                consumer.first_deliveries().len() > before
-            });
-        }
+        consumers.iter_mut().for_each(Consumer::wait_for_progress);
     };
 
     wait_for_progress();
@@ -234,14 +158,10 @@ fn rolling_upgrade_is_transparent_to_clients() {
     zones.wait_converged(TOPIC).unwrap();
     wait_for_progress();
 
-    should_stop.store(true, Ordering::Relaxed);
-    let count = writer.join().unwrap();
-    assert!(publisher.wait().unwrap().success());
+    let count = publisher.finish();
     print_longest_gap(&load.check());
     let arguments = "consume orders --from earliest --exit-at-end";
-    let output = corelog(arguments).output().unwrap();
-    let stored = parse_numbers(&String::from_utf8(output.stdout).unwrap());
-    assert_key_order(&stored, count);
+    assert_key_order(&read_numbers(corelog(arguments)), count);
     for (consumer, group) in consumers.iter_mut().zip(["billing", "workers"]) {
         wait::until("the group has received every record", || {
             consumer.first_deliveries().len() == count

@@ -36,6 +36,8 @@ pub struct BrokerSpec {
     pub data_directory: Option<PathBuf>,
     /// Number of cores, at most [`CORES_MAX`]. 0 selects the default of 1.
     pub cores: usize,
+    /// See [`Options::program`].
+    pub program: Option<PathBuf>,
     /// Extra arguments for `corelog serve`.
     pub arguments: Vec<String>,
     /// See [`Broker::variables`].
@@ -123,7 +125,7 @@ impl TestCluster {
                 cores: spec.cores.max(1),
                 is_cluster_member: true,
                 setup: None,
-                program: None,
+                program: spec.program,
                 arguments,
                 data_directory: spec.data_directory,
                 host: spec.host,
