@@ -68,9 +68,8 @@ pub use header::{
 pub use header_ref::HeaderRef;
 pub use partitioner::{KeyHash, murmur2, partition_for_key, to_positive};
 pub use records::{
-    Header, HeaderRefs, OversizeRecord, Record, RecordHeaders, RecordRef, RecordRefs, RecordScan,
-    Records, first_oversize_record, largest_record_bytes, record_lengths, record_refs, records,
-    scan_records,
+    Header, HeaderRefs, Record, RecordHeaders, RecordRef, RecordRefs, RecordScan, Records,
+    record_lengths, record_refs, records, scan_records,
 };
 pub use slot_table::{ROUTED_SLOTS, SlotRange, SlotTable};
 pub use split::{Batches, batches};

@@ -388,8 +388,7 @@ impl FusedIterator for Records {}
 
 #[inline(always)]
 fn read_record<'a>(body: &mut Reader<'a>) -> Result<RecordRef<'a>, RecordError> {
-    let length = body.varint()?;
-    let length = usize::try_from(length).map_err(|_| RecordError::Length(length))?;
+    let length = body.length()?.map_err(RecordError::Length)?;
     if length > body.remaining() {
         return Err(RecordError::Truncated);
     }
@@ -400,11 +399,10 @@ fn read_record<'a>(body: &mut Reader<'a>) -> Result<RecordRef<'a>, RecordError> 
     let offset_delta = reader.varint()?;
     let key = reader.nullable_bytes()?;
     let value = reader.nullable_bytes()?;
-    let declared = reader.varint()?;
-    let count = usize::try_from(declared).map_err(|_| RecordError::HeaderCount(declared))?;
+    let count = reader.length()?.map_err(RecordError::HeaderCount)?;
     // A header needs at least two bytes for its key and value lengths.
     if count > reader.remaining() / 2 {
-        return Err(RecordError::HeaderCount(declared));
+        return Err(RecordError::HeaderCount(count as i32));
     }
     let headers = HeaderRefs {
         reader,
@@ -454,14 +452,10 @@ fn timestamp_ms(header: &BatchHeader, timestamp_delta: i64) -> i64 {
 /// Statistics collected by [`scan_records`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RecordScan {
-    /// Content bytes of the largest record; 0 without records. See [`RecordRef::content_bytes`].
-    pub largest_record_bytes: usize,
     /// Smallest timestamp in milliseconds; `i64::MAX` if no record has a timestamp.
     pub min_timestamp_ms: i64,
     /// Largest timestamp in milliseconds; -1 without records.
     pub max_timestamp_ms: i64,
-    /// Offset delta of the first record with that timestamp.
-    pub max_timestamp_offset_delta: i32,
     /// Number of records without a key. Compacted topics reject such records.
     pub null_keys: u32,
     /// The latest [`DELIVER_AT`] header in milliseconds; 0 without one, and `u64::MAX` if one is malformed.
@@ -484,10 +478,8 @@ pub struct RecordScan {
 /// [`BatchError::Record`] for the first invalid record.
 pub fn scan_records(header: &BatchHeader, body: &[u8]) -> Result<RecordScan, BatchError> {
     let mut scan = RecordScan {
-        largest_record_bytes: 0,
         min_timestamp_ms: i64::MAX,
         max_timestamp_ms: NO_TIMESTAMP,
-        max_timestamp_offset_delta: 0,
         null_keys: 0,
         deliver_at_ms_max: 0,
         has_relative_delays: false,
@@ -501,23 +493,18 @@ pub fn scan_records(header: &BatchHeader, body: &[u8]) -> Result<RecordScan, Bat
         let Some(record) = cursor.advance(&mut reader) else {
             return Err(cursor.explain(start));
         };
-        let mut bytes = record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len);
         if record.headers.remaining > 0 {
-            bytes += scan.add_headers(
+            scan.add_headers(
                 record.headers.clone(),
                 cursor.index - 1,
                 record.offset_delta,
             );
         }
-        scan.largest_record_bytes = scan.largest_record_bytes.max(bytes);
         let timestamp_ms = record.timestamp_ms(header);
         if timestamp_ms != NO_TIMESTAMP {
             scan.min_timestamp_ms = scan.min_timestamp_ms.min(timestamp_ms);
         }
-        if timestamp_ms > scan.max_timestamp_ms {
-            scan.max_timestamp_ms = timestamp_ms;
-            scan.max_timestamp_offset_delta = record.offset_delta;
-        }
+        scan.max_timestamp_ms = scan.max_timestamp_ms.max(timestamp_ms);
         scan.null_keys += u32::from(record.key.is_none());
     }
     cursor.check_end(&reader)?;
@@ -525,18 +512,16 @@ pub fn scan_records(header: &BatchHeader, body: &[u8]) -> Result<RecordScan, Bat
 }
 
 impl RecordScan {
-    /// Notes the headers of the record with this index and offset delta. Returns their content bytes.
+    /// Notes the headers of the record with this index and offset delta.
     #[inline(never)]
-    fn add_headers(&mut self, all: HeaderRefs<'_>, index: u32, offset_delta: i32) -> usize {
+    fn add_headers(&mut self, all: HeaderRefs<'_>, index: u32, offset_delta: i32) {
         if all.len() > 1
             && let Err(cause) = headers::check(all.clone())
         {
             self.header_error
                 .get_or_insert(BatchError::Record { index, cause });
         }
-        let mut bytes = 0;
         for HeaderRef { key, value } in all {
-            bytes += key.len() + value.map_or(0, <[u8]>::len);
             self.has_relative_delays |= key == headers::DELAY_MS.as_bytes();
             self.has_uploads |= key == headers::UPLOAD_ID.as_bytes();
             if headers::is_reserved(key) {
@@ -547,60 +532,14 @@ impl RecordScan {
                 self.deliver_at_ms_max = self.deliver_at_ms_max.max(time_ms);
             }
         }
-        bytes
     }
-}
-
-/// Returns the content size (key, value and headers) of the largest record in a decompressed body.
-///
-/// # Errors
-///
-/// See [`scan_records`].
-pub fn largest_record_bytes(header: &BatchHeader, body: &[u8]) -> Result<usize, BatchError> {
-    scan_records(header, body).map(|scan| scan.largest_record_bytes)
 }
 
 /// The length field of each record in a decompressed body, in bytes. Stops at a malformed record.
 pub fn record_lengths(body: &[u8]) -> impl Iterator<Item = usize> {
     let mut reader = Reader::new(body);
     std::iter::from_fn(move || {
-        let length = usize::try_from(reader.varint().ok()?).ok()?;
+        let length = reader.length().ok()?.ok()?;
         reader.take(length).ok().map(<[u8]>::len)
     })
-}
-
-/// A record that exceeds a size limit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct OversizeRecord {
-    /// Zero-based index in the batch, as used in Kafka's record errors.
-    pub index: u32,
-    /// Offset relative to the batch's base offset.
-    pub offset_delta: i32,
-    /// Content size of the record; see [`RecordRef::content_bytes`].
-    pub record_bytes: usize,
-}
-
-/// Finds the first record in a decompressed body whose key, value and headers together exceed
-/// `record_bytes_max`. Later records are not decoded.
-///
-/// # Errors
-///
-/// [`BatchError::Record`] if an earlier record is invalid.
-pub fn first_oversize_record(
-    header: &BatchHeader,
-    body: &[u8],
-    record_bytes_max: usize,
-) -> Result<Option<OversizeRecord>, BatchError> {
-    for (index, record) in (0_u32..).zip(record_refs(header, body)) {
-        let record = record?;
-        let record_bytes = record.content_bytes();
-        if record_bytes > record_bytes_max {
-            return Ok(Some(OversizeRecord {
-                index,
-                offset_delta: record.offset_delta,
-                record_bytes,
-            }));
-        }
-    }
-    Ok(None)
 }

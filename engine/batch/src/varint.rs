@@ -47,11 +47,26 @@ impl<'a> Reader<'a> {
 
     #[inline(always)]
     pub(crate) fn varint(&mut self) -> Result<i32, RecordError> {
-        let zigzag = match self.short_zigzag() {
-            Some(zigzag) => zigzag,
-            None => u32::try_from(self.long_zigzag(5)?).map_err(|_| RecordError::Varint)?,
-        };
+        let zigzag = self.zigzag()?;
         Ok((zigzag >> 1).cast_signed() ^ (zigzag & 1).wrapping_neg().cast_signed())
+    }
+
+    /// Reads a length or a count. The inner error is a negative value.
+    #[inline(always)]
+    pub(crate) fn length(&mut self) -> Result<Result<usize, i32>, RecordError> {
+        let zigzag = self.zigzag()?;
+        Ok(match zigzag & 1 {
+            0 => Ok((zigzag >> 1) as usize),
+            _ => Err(!(zigzag >> 1).cast_signed()),
+        })
+    }
+
+    #[inline(always)]
+    fn zigzag(&mut self) -> Result<u32, RecordError> {
+        match self.short_zigzag() {
+            Some(zigzag) => Ok(zigzag),
+            None => u32::try_from(self.long_zigzag(5)?).map_err(|_| RecordError::Varint),
+        }
     }
 
     #[inline(always)]
@@ -88,12 +103,11 @@ impl<'a> Reader<'a> {
     /// Reads length-prefixed bytes. Returns `None` for length -1.
     #[inline(always)]
     pub(crate) fn nullable_bytes(&mut self) -> Result<Option<&'a [u8]>, RecordError> {
-        let length = self.varint()?;
-        if length == -1 {
-            return Ok(None);
+        match self.length()? {
+            Ok(length) => self.take(length).map(Some),
+            Err(-1) => Ok(None),
+            Err(length) => Err(RecordError::Length(length)),
         }
-        let length = usize::try_from(length).map_err(|_| RecordError::Length(length))?;
-        self.take(length).map(Some)
     }
 }
 

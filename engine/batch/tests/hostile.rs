@@ -7,8 +7,8 @@ use bytes::Bytes;
 use corelog_batch::{
     Attributes, BatchBuilder, BatchError, BatchHeader, BatchLimits, BatchOptions, BodyError,
     CRC_COVERS_FROM, Codec, DecompressStatus, Decompressor, HEADER_BYTES, HeaderRef, batches,
-    decompress, first_oversize_record, records, scan_records, stamp, verify_all,
-    verify_producer_batch, verify_stored_batch,
+    decompress, records, scan_records, stamp, verify_all, verify_producer_batch,
+    verify_stored_batch,
 };
 use proptest::prelude::*;
 
@@ -269,7 +269,6 @@ proptest! {
             prop_assert!(decompressed.len() <= 20_000);
             let header = BatchHeader::parse(&batch).unwrap();
             let _ = records(&header, decompressed.clone()).count();
-            let _ = first_oversize_record(&header, &decompressed, 10);
         }
     }
 

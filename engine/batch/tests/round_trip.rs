@@ -7,8 +7,8 @@ use bytes::{Bytes, BytesMut};
 use corelog_batch::{
     Attributes, BatchBuilder, BatchHeader, BatchLimits, BatchOptions, BuildError, CRC_COVERS_FROM,
     Codec, DecompressStatus, Decompressor, HEADER_BYTES, HeaderRef, batches, decompress,
-    first_oversize_record, largest_record_bytes, record_refs, records, scan_records, stamp,
-    stamp_log_append_time, verify_all, verify_producer_batch, verify_stored_batch,
+    record_refs, records, scan_records, stamp, stamp_log_append_time, verify_all,
+    verify_producer_batch, verify_stored_batch,
 };
 use proptest::prelude::*;
 
@@ -138,30 +138,9 @@ proptest! {
         assert_reads_back(&header, &body, &samples);
 
         let scan = scan_records(&header, &body).unwrap();
-        let content = |s: &Sample| {
-            s.key.as_ref().map_or(0, Vec::len)
-                + s.value.as_ref().map_or(0, Vec::len)
-                + s.headers.iter().map(|(k, v)| k.len() + v.as_ref().map_or(0, Vec::len)).sum::<usize>()
-        };
-        let sizes: Vec<usize> = samples.iter().map(content).collect();
-        let largest = sizes.iter().copied().max().unwrap();
-        prop_assert_eq!(scan.largest_record_bytes, largest);
-        prop_assert_eq!(largest_record_bytes(&header, &body), Ok(largest));
         prop_assert_eq!(scan.max_timestamp_ms, header.max_timestamp_ms);
         let newest = samples.iter().map(|s| s.timestamp_ms).max().unwrap();
         prop_assert_eq!(header.max_timestamp_ms, newest);
-        if newest >= 0 {
-            let first = samples.iter().position(|s| s.timestamp_ms == newest).unwrap();
-            prop_assert_eq!(scan.max_timestamp_offset_delta, i32::try_from(first).unwrap());
-        }
-        prop_assert_eq!(first_oversize_record(&header, &body, largest), Ok(None));
-        if largest > 0 {
-            let index = sizes.iter().position(|size| *size == largest).unwrap();
-            if sizes.iter().take(index).all(|size| *size < largest) {
-                let found = first_oversize_record(&header, &body, largest - 1).unwrap().unwrap();
-                prop_assert_eq!((found.index as usize, found.record_bytes), (index, largest));
-            }
-        }
     }
 
     #[test]

@@ -9,8 +9,8 @@ use corelog_batch::payload::{ObjectId, PayloadRef};
 use corelog_batch::{
     Attributes, BatchBuilder, BatchHeader, BatchLimits, BatchOptions, CRC_COVERS_FROM, Codec,
     DecompressStatus, Decompressor, HEADER_BYTES, HeaderRef, LENGTH_PREFIX_BYTES, batches,
-    decompress, first_oversize_record, record_refs, records, scan_records, stamp, verify_all,
-    verify_producer_batch, verify_stored_batch,
+    decompress, record_refs, records, scan_records, stamp, verify_all, verify_producer_batch,
+    verify_stored_batch,
 };
 use corelog_engine::batch_validation::{BatchValidator, Progress, PublishRules};
 use corelog_engine::limits::BATCH_DECOMPRESSED_BYTES_MAX;
@@ -130,7 +130,6 @@ fn decompress_and_read(bytes: &[u8]) {
     for record in records(&header, body.clone()).flatten() {
         assert_eq!(record.headers.iter().count(), record.headers.len());
     }
-    let _ = first_oversize_record(&header, &body, 10);
     record_result(&verify_all(bytes, DECOMPRESSED_BYTES_MAX));
 }
 
