@@ -51,14 +51,14 @@ class Cost(NamedTuple):
 
 # For one request, by part and by the role of the broker.
 BUDGETS = {
-    ("produce", "standalone"): Cost(49_000, 1_950),
-    ("replicated", "leader"): Cost(60_000, 2_400),
-    ("replicated", "follower"): Cost(19_000, 700),
-    ("replicated-128", "leader"): Cost(175_000, 3_000),
-    ("replicated-128", "follower"): Cost(75_000, 2_100),
-    ("fetch", "standalone"): Cost(42_000, 2_450),
-    ("share-fetch", "standalone"): Cost(182_000, 9_500),
-    ("http", "standalone"): Cost(152_000, 5_200),
+    ("produce", "standalone"): Cost(31_500, 950),
+    ("replicated", "leader"): Cost(39_000, 1_300),
+    ("replicated", "follower"): Cost(15_000, 450),
+    ("replicated-128", "leader"): Cost(140_000, 1_900),
+    ("replicated-128", "follower"): Cost(72_000, 1_750),
+    ("fetch", "standalone"): Cost(38_000, 2_300),
+    ("share-fetch", "standalone"): Cost(172_000, 9_100),
+    ("http", "standalone"): Cost(152_000, 4_400),
 }
 
 CLIENTS, REQUEST_PARTITIONS, BATCH_RECORDS, VALUE = 16, 2, 2, b"v" * 1000

@@ -396,14 +396,14 @@ fn conclusion_has_brokers_for_both_the_cores_and_the_drives() {
         };
         Plan::new(Demand::default(), &manual_capacity(), &hardware).unwrap()
     };
-    // Each zone needs 58 cores and 11 drives.
+    // Each zone needs 55 cores and 11 drives.
     let by_drives = plan_with(4);
     let by_cores = plan_with(12);
     assert_eq!(
         by_drives.conclusion[0],
         "Use 9 brokers in 3 zones, and 128 partitions."
     );
-    assert!(by_drives.conclusion[1].contains("20 cores, 4 drives"));
+    assert!(by_drives.conclusion[1].contains("19 cores, 4 drives"));
     assert_eq!(by_cores.value("brokers"), Some(6.0));
     assert_eq!(by_cores.value("drives_per_broker"), Some(6.0));
 }

@@ -1,6 +1,6 @@
 //! What a keyed record costs each of its replicas.
 //!
-//! The constants are fitted to the counts of `benches/cost` (`docs/performance.md`, "Cost of a record"). A producer sends
+//! The constants are fitted to the counts in `docs/performance.md` ("Cost of a request" and "Cost of a record"). A producer sends
 //! one batch per partition and interval, and a core handles all batches of a partition and interval in one step and one write.
 
 use corelog_tuning::calibration::{BATCH_HEADER_BYTES, KEY_BYTES, RECORD_OVERHEAD_BYTES};
@@ -12,11 +12,11 @@ use crate::plan::{ProducerProfile, Section};
 /// The linger time of producers, which is also about the period of a core's commit windows, in seconds.
 const INTERVAL_S: f64 = 0.005;
 
-/// The instructions for a record of up to [`COUNTED_RECORD_BYTES`]. They are assumed to grow with a larger one.
-const RECORD_INSTRUCTIONS: f64 = 1_460.0;
+/// The instructions that copy, checksum and scan a record of up to [`COUNTED_RECORD_BYTES`]. They are assumed to grow with a larger one.
+const RECORD_INSTRUCTIONS: f64 = 750.0;
 const COUNTED_RECORD_BYTES: f64 = 1_000.0;
-const BATCH_INSTRUCTIONS: f64 = 7_960.0;
-const STEP_INSTRUCTIONS: f64 = 17_600.0;
+const BATCH_INSTRUCTIONS: f64 = 8_000.0;
+const STEP_INSTRUCTIONS: f64 = 31_500.0;
 /// The CPU time of real brokers for each counted instruction, including the kernel, in seconds. It is from the slice with a
 /// consumer group (`docs/performance.md`, "The slice").
 pub(super) const INSTRUCTION_S: f64 = 1.35e-9;
@@ -61,7 +61,7 @@ impl RecordCost {
         }
     }
 
-    /// The instructions of the engine and the codecs.
+    /// The instructions of a broker in user space, as the mean of a leader and two followers.
     pub fn instructions(&self) -> f64 {
         self.record_instructions()
             + BATCH_INSTRUCTIONS / self.batch_records
@@ -163,11 +163,32 @@ mod tests {
     }
 
     #[test]
+    fn instructions_agree_with_the_published_counts_of_a_request() {
+        let document = include_str!("../../../../../docs/performance.md");
+        // A request has two batches of two records. With 128 partitions, each batch has a write of its own.
+        let shared = 2.0 * BATCH_INSTRUCTIONS + 4.0 * RECORD_INSTRUCTIONS;
+        for (name, planned) in [
+            ("| Produce, leader and follower |", shared),
+            (
+                "| the same with 128 partitions |",
+                shared + 2.0 * STEP_INSTRUCTIONS,
+            ),
+        ] {
+            let row = document.lines().find_map(|line| line.strip_prefix(name));
+            let (counts, _) = row.unwrap().split_once('|').unwrap();
+            let (leader, follower) = counts.split_once("and").unwrap();
+            let parse = |text: &str| text.trim().replace(',', "").parse::<f64>().unwrap();
+            let counted = (parse(leader) + 2.0 * parse(follower)) / 3.0;
+            assert!((planned / counted - 1.0).abs() < 0.05, "{name} {planned}");
+        }
+    }
+
+    #[test]
     fn records_share_the_instructions_of_batches_and_steps() {
         for (rate, producers, counted) in [
-            (1e6, 16, 4_900.0),
-            (1e6, 400, 9_500.0),
-            (10.0, 16, 27_000.0),
+            (1e6, 16, 4_550.0),
+            (1e6, 400, 9_200.0),
+            (10.0, 16, 40_250.0),
         ] {
             let planned = cost(rate, 128.0, producers).instructions();
             assert!((planned / counted - 1.0).abs() < 0.02, "{planned}");
