@@ -10,6 +10,7 @@ mod share_groups;
 mod standalone;
 mod topics;
 mod unfinalized;
+mod users;
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -50,7 +51,12 @@ struct Kind {
 }
 
 fn kinds() -> impl Iterator<Item = &'static Kind> {
-    let modules = [share_groups::KINDS, topics::KINDS, coordinators::KINDS];
+    let modules = [
+        share_groups::KINDS,
+        topics::KINDS,
+        coordinators::KINDS,
+        users::KINDS,
+    ];
     modules.into_iter().flatten()
 }
 
@@ -253,7 +259,12 @@ static RELEASES: LazyLock<Vec<PathBuf>> = LazyLock::new(|| {
     }
     let entries = fs::read_dir(directory).unwrap();
     let paths = Vec::from_iter(entries.map(|entry| entry.unwrap().path()));
-    assert!(paths.iter().any(|path| path.ends_with("0.1.0.tar.gz")));
+    for release in ["0.1.0.tar.gz", "0.2.0.tar.gz"] {
+        assert!(
+            paths.iter().any(|path| path.ends_with(release)),
+            "{release}"
+        );
+    }
     paths
 });
 

@@ -1,7 +1,7 @@
 //! What retry logs and dead-letter topics store. Each kind has a topic and a share group with its own name.
 
 use corelog_harness::wait;
-use corelog_steps::delivery::payloads;
+use corelog_steps::delivery::{LONG_LEASE_MS, payloads};
 use serde_json::{Value, json};
 
 use super::{HOUR_MS, Kind, Site};
@@ -17,6 +17,8 @@ pub const KINDS: &[Kind] = &[
     Kind { name: "dead-letters", write: write_dead_letters, check: check_dead_letters, check_later: None },
     Kind { name: "pending-letters", write: write_pending_letters, check: check_pending_letters, check_later: None },
     Kind { name: "redrives", write: write_redrives, check: check_redrives, check_later: None },
+    Kind { name: "discards", write: write_discards, check: check_discards, check_later: None },
+    Kind { name: "workers", write: write_workers, check: check_workers, check_later: Some(check_workers_later) },
 ];
 
 /// A topic, and the group that has its name.
@@ -394,4 +396,56 @@ fn check_redrives(site: &Site, id: &Value) {
         |redrive| redrive["state"] == "completed",
     );
     queue.assert_nothing_else_is_ready();
+}
+
+/// A discarded dead letter and an open one, in a topic that is no longer the group's dead-letter topic.
+fn write_discards(site: &Site) -> Value {
+    let queue = site.queue("discards").create("key");
+    for (key, payload) in [("a", "open"), ("b", "discarded")] {
+        queue.publish(&[(key, payload)]);
+        queue.reject(&[payload]);
+    }
+    queue.await_dead_letters(json!([["open", false], ["discarded", false]]));
+    let discarded = queue.post("dead-letters:discard", json!({ "from_offset": 1 }));
+    assert_eq!(discarded["discarded"], 1);
+    site.queue("later-failures").create("none");
+    queue.configure_group(json!({ "corelog.dead_letter.topic": "later-failures" }));
+    Value::Null
+}
+
+fn check_discards(site: &Site, _: &Value) {
+    let queue = site.queue("discards");
+    queue.await_paused(&["/message_key"], json!([["a"]]));
+    queue.configure_group(json!({ "corelog.dead_letter.topic": null }));
+    let statuses = json!([["waiting"], ["discarded"]]);
+    queue.await_list("dead-letters", "dead_letters", &["/status"], statuses);
+    queue.post("redrives", json!({}));
+    queue.finish(&["open"]);
+    queue.assert_nothing_else_is_ready();
+}
+
+/// A message that was returned with a delay, and the lease of a named worker.
+fn write_workers(site: &Site) -> Value {
+    let queue = site.queue("workers").create("key");
+    queue.publish(&[("a", "returned")]);
+    let delay = json!({ "delay_ms": HOUR_MS });
+    site.zones
+        .settle("workers", "return", &queue.lease(&["returned"]), delay);
+    queue.publish(&[("b", "held")]);
+    let fetch = json!({ "topic": "workers", "worker_id": "packer", "lease_ms": LONG_LEASE_MS });
+    wait::for_value("the worker has a lease", || {
+        site.zones.fetch("workers", fetch.clone()).pop()
+    })
+}
+
+fn check_workers(site: &Site, held: &Value) {
+    site.queue("workers").assert_nothing_else_is_ready();
+    let renewal = json!({ "worker_id": "packer", "lease_ms": LONG_LEASE_MS });
+    let renewed = site.zones.post("/v1/groups/workers/leases:renew", renewal);
+    assert_eq!(renewed["renewed"], 1, "{renewed}");
+    site.zones.ack("workers", std::slice::from_ref(held));
+}
+
+fn check_workers_later(site: &Site) {
+    assert_eq!(site.queue("workers").finish(&["returned"])[0]["attempt"], 1);
 }
