@@ -287,8 +287,9 @@ impl FollowerState {
                     self.queue.push_front(message);
                 }
                 (Step::Append(count), _) => {
-                    let append_time_ms = message.append_time_ms;
-                    store.append_as_follower(message.take_batches(count), append_time_ms, cx);
+                    let (time_ms, window_start) = (message.append_time_ms, message.window_start);
+                    let batches = message.take_batches(count);
+                    store.append_as_follower(batches, time_ms, window_start, cx);
                     message.steps = 0;
                     self.match_offset = message.preceding.offset;
                     self.queue.push_front(message);

@@ -6,7 +6,7 @@ use super::compaction::send_copy;
 use super::peer_reads::PeerRead;
 use super::repair::send_repair;
 use super::sender::Sender;
-use super::{PartitionEvent, Replica, rejection_of};
+use super::{PartitionEvent, Replica, Role, rejection_of};
 use crate::context::{Context, Environment};
 use crate::drive::DriveState;
 use crate::ids::{IncarnationId, Offset};
@@ -201,7 +201,11 @@ impl Replica {
         let log_time_ms = self.store.log.last_append_ms();
         let start = self.store.log.start();
         self.store.prune_transactions();
-        let window_ms = self.store.deduplication_window_ms;
+        let window_ms = match (&self.role, self.store.deduplication_window_ms) {
+            // The leader may have a window of which this broker has not learned yet.
+            (Role::Follower(_), 0) => settings.config.producer_horizon_ms,
+            (_, window_ms) => window_ms,
+        };
         let producers = self.store.producers_mut();
         // `idle_before_ms` ignores a forward step of the clock, which would cut the window short.
         let steady_ms = now

@@ -445,10 +445,12 @@ impl Store {
         self.slot_table = topic.slot_map.as_ref().map(|map| map.routing().table);
     }
 
+    /// `window_start` is that of the leader, which can learn of a deduplication window before this replica does.
     pub(super) fn append_as_follower(
         &mut self,
         batches: impl Iterator<Item = StoredBatch>,
         append_time_ms: u64,
+        window_start: Offset,
         cx: &mut Context,
     ) {
         let now = cx.env.now;
@@ -459,7 +461,8 @@ impl Store {
             self.producers
                 .transactions_mut()
                 .record(&batch.header, &batch.bytes, batch.first);
-            if self.deduplication_window_ms > 0 && holds(Rule::RecentMessagesReplicated) {
+            let is_recent = self.deduplication_window_ms > 0 || batch.end > window_start;
+            if is_recent && holds(Rule::RecentMessagesReplicated) {
                 let appended_ms = append_time_ms.min(now.wall.0);
                 self.producers.record_messages(
                     &batch.header,

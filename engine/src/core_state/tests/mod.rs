@@ -6,6 +6,7 @@ mod catch_up;
 mod cluster;
 mod compaction;
 mod corruption;
+mod deduplication;
 mod deferred;
 mod delete_records;
 mod drives;
