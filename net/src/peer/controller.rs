@@ -54,6 +54,10 @@ pub enum ControllerMessage {
     /// From a stopping broker to any broker: a request for the number of its share sessions that are being handed over.
     #[n(46)]
     BusyShareSessions,
+    /// To any broker: a request for an acknowledgment once its cores have applied the metadata entry with this index. Sent only to a
+    /// broker that supports the feature level of 0.2.0.
+    #[n(47)]
+    AwaitApplied(#[n(0)] u64),
 }
 
 /// The response to a [`ControllerMessage`].

@@ -5,6 +5,7 @@
 pub(crate) mod certificates;
 mod cleanup;
 mod controller;
+mod distribution;
 pub mod drives;
 mod drive_requests;
 mod health_monitor;
@@ -53,7 +54,7 @@ use corelog_engine::metadata::{FeatureRange, Image, MetadataRecord};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::time::ClusterTime;
 use corelog_net::peer::controller::{ControllerMessage, ControllerResponse};
-use corelog_runtime::channel::{Receiver, reply};
+use corelog_runtime::channel::Receiver;
 use corelog_runtime::clock;
 use corelog_shard::resolved_settings::KnownController;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
@@ -61,6 +62,7 @@ use tokio::task::JoinSet;
 
 use self::cleanup::{DeleteRequest, scan_data_directory};
 use self::controller::{run_controller, run_heartbeats, send_to_broker, send_to_controller};
+use self::distribution::Distribution;
 use self::health_monitor::HealthMonitor;
 pub use self::initial_operator::{GENERATED_PASSWORD_NAME, InitialOperator, Password};
 use self::losses::FloorWriter;
@@ -201,7 +203,7 @@ pub fn start(
                         options.drives.spawn(&cores);
                         let records = Records {
                             receiver: subscription.records,
-                            after: registered,
+                            progress: watch::Sender::new(registered),
                         };
                         let broker = options.start.broker;
                         let uniform = uniform_settings::collect(
@@ -231,7 +233,7 @@ pub fn start(
                                 options.controller.clone(),
                                 control.clone(),
                                 broker,
-                                cores.clone(),
+                                records.distribution(&cores),
                                 inbound_receiver,
                                 health.clone(),
                             ));
@@ -444,7 +446,7 @@ struct Support {
     cores: CoreSenders,
     registry_queues: registry::ChangeQueues,
     paced_queues: registry::ChangeQueues,
-    distributed: watch::Receiver<AppliedIndex>,
+    distribution: Distribution,
     /// Each sender is notified once the records that were applied before it have been sent to the cores.
     flushes: mpsc::Sender<oneshot::Sender<()>>,
     quotas: QuotaDriver,
@@ -461,8 +463,17 @@ struct Support {
 /// The metadata records that the cores have yet to receive.
 struct Records {
     receiver: mpsc::Receiver<AppliedRecord>,
-    /// An entry that precedes them.
-    after: AppliedIndex,
+    /// Publishes an entry that precedes them.
+    progress: watch::Sender<AppliedIndex>,
+}
+
+impl Records {
+    fn distribution(&self, cores: &CoreSenders) -> Distribution {
+        Distribution {
+            sent: self.progress.subscribe(),
+            cores: cores.clone(),
+        }
+    }
 }
 
 async fn run(
@@ -494,12 +505,12 @@ async fn run(
     let quotas = health.quotas.clone();
     let floors = std::mem::take(&mut options.floors);
     let floors = FloorWriter::spawn(floors, control.clone(), &options);
-    let (progress, distributed) = watch::channel(records.after);
+    let distribution = records.distribution(&cores);
     let (stop_tracking, stopped) = oneshot::channel();
     let tracking = losses::track_store(
         control.clone(),
         options.clone(),
-        distributed.clone(),
+        distribution.sent.clone(),
         stopped,
     );
     let tracking = tokio::spawn(tracking);
@@ -518,7 +529,7 @@ async fn run(
         cores,
         registry_queues: registry::ChangeQueues::default(),
         paced_queues: registry::ChangeQueues::default(),
-        distributed,
+        distribution,
         flushes,
         quotas,
         health,
@@ -534,7 +545,7 @@ async fn run(
     tokio::spawn(distribute(
         records.receiver,
         Arc::clone(&support),
-        progress,
+        records.progress,
         flush_requests,
     ));
     for topic in scan.deleted {
@@ -791,10 +802,10 @@ impl Support {
     }
 
     async fn create_topic(&self, request: TopicRequest) -> Result<TopicPlan, DetailedRejection> {
-        self.commit_topic_plan(move |image, defaults| {
+        let committed = self.commit_topic_plan(move |image, defaults| {
             decisions::create_topic(image, &request, defaults, &mut random_id)
-        })
-        .await
+        });
+        Ok(committed.await?.0)
     }
 
     async fn create_dead_letter_topic(&self, retry_topic: TopicId) {
@@ -810,10 +821,14 @@ impl Support {
     }
 
     async fn alter_topic(&self, change: TopicChange) -> Result<TopicPlan, DetailedRejection> {
-        self.commit_topic_plan(move |image, defaults| {
+        let committed = self.commit_topic_plan(move |image, defaults| {
             decisions::change_topic(image, &change, defaults, &mut random_id)
-        })
-        .await
+        });
+        let (plan, entry) = committed.await?;
+        if let Some(index) = entry {
+            self.wait_for_peers(index).await;
+        }
+        Ok(plan)
     }
 
     /// The defaults for new partitions, with the current reports of the brokers.
@@ -836,26 +851,32 @@ impl Support {
     async fn propose(&self, Proposal(plan): Proposal) -> Result<(), DetailedRejection> {
         self.catch_up().await?;
         let defaults = self.topic_defaults();
-        let decision = move |image: &Image| Ok((plan(image, &defaults.with_config(image))?, ()));
-        decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), decision)
-            .await
-            .map_err(to_rejection)?;
+        let decision = move |image: &Image| {
+            let records = plan(image, &defaults.with_config(image))?;
+            let has_changes = !records.is_empty();
+            Ok((records, has_changes))
+        };
+        let result = decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), decision);
+        let (index, has_changes) = result.await.map_err(to_rejection)?;
+        if has_changes {
+            self.wait_for_peers(index).await;
+        }
         // An empty plan has no entry to wait for, but may depend on records that are still queued.
         let (done, flushed) = oneshot::channel();
         if self.flushes.send(done).await.is_ok() && flushed.await.is_ok() {
-            self.wait_for_cores().await;
+            self.distribution.wait_for_cores().await;
         }
         Ok(())
     }
 
-    /// Commits a topic creation or change and waits until every core has applied it.
+    /// Commits a topic creation or change and waits until every core has applied it. Also returns its entry, if it has one.
     async fn commit_topic_plan(
         &self,
         plan: impl FnOnce(&Image, &TopicDefaults) -> Result<TopicPlan, DetailedRejection>
         + Clone
         + Send
         + 'static,
-    ) -> Result<TopicPlan, DetailedRejection> {
+    ) -> Result<(TopicPlan, Option<AppliedIndex>), DetailedRejection> {
         let defaults = self.topic_defaults();
         let has_store = self.options.has_object_store;
         let result = decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), move |image| {
@@ -869,7 +890,7 @@ impl Support {
         });
         let (index, (mut plan, has_changes)) = result.await.map_err(to_rejection)?;
         if has_changes {
-            self.wait_until_applied(index).await;
+            self.distribution.wait_until_applied(index).await;
         } else {
             let withheld = std::mem::take(&mut plan.withheld);
             self.control
@@ -877,35 +898,7 @@ impl Support {
                 .await
                 .map_err(to_rejection)?;
         }
-        Ok(plan)
-    }
-
-    /// Waits until every core has applied the entry, so that a client sees its change on any core
-    /// after the response.
-    async fn wait_until_applied(&self, index: AppliedIndex) {
-        let mut distributed = self.distributed.clone();
-        if distributed
-            .wait_for(|reached| *reached >= index)
-            .await
-            .is_err()
-        {
-            return;
-        }
-        self.wait_for_cores().await;
-    }
-
-    /// Waits until every core has processed the messages in its inbox.
-    async fn wait_for_cores(&self) {
-        let mut barriers = Vec::with_capacity(self.cores.len());
-        for core in &self.cores {
-            let (done, receiver) = reply();
-            if core.send(ToCore::Barrier(done)).await.is_ok() {
-                barriers.push(receiver);
-            }
-        }
-        for barrier in barriers {
-            let _ = barrier.await;
-        }
+        Ok((plan, has_changes.then_some(index)))
     }
 
     /// Allocates a producer ID, or bumps the epoch of `previous`. A producer that has exhausted its

@@ -70,6 +70,23 @@ fn repeated_message_is_stored_once_across_cutovers() {
 }
 
 #[test]
+fn new_window_is_in_effect_on_a_distant_leader_after_the_response() {
+    let (_links, cluster) = Cluster::start_with_distant_zone(400, |options| options.cores = 1);
+    let fixture = Fixture { cluster };
+    fixture.create_topic("t", 1, json!({}));
+    fixture.cluster.move_leader("t", 0, 2);
+    publish(&fixture, "k", &["first"]);
+    let mut leader = fixture.cluster.brokers[2].http().unwrap();
+    let message = json!({ "message_key": "k", "message_id": "a", "payload": "" });
+    let body = json!({ "messages": [message, message] }).to_string();
+
+    fixture.call("PATCH", "/v1/topics/t", &json!({ "settings": settings() }));
+    let response = leader.request("POST", PUBLISH, body.as_bytes()).unwrap();
+    let response: Value = response.json().unwrap();
+    assert_eq!(response["messages"][1]["status"], "duplicate", "{response}");
+}
+
+#[test]
 fn idempotent_producer_continues_after_a_compressed_batch_of_duplicates() {
     let fixture = Fixture::standalone();
     fixture.create_topic("t", 1, settings());

@@ -154,7 +154,7 @@ impl Support {
         let plan = move |image: &Image| Ok((delete_topic(image, topic, expected)?, ()));
         let result = decide_with_retry(&self.control, Some(PROPOSAL_TIMEOUT), plan).await;
         if let Ok((index, ())) = result {
-            self.wait_until_applied(index).await;
+            self.distribution.wait_until_applied(index).await;
         }
         let outcome = match result {
             Err(ControlError::Rejected(_) | ControlError::Overloaded { .. }) => {

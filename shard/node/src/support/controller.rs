@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corelog_control::{Control, ControlError, Inbound, Subscription};
+use corelog_control::{AppliedIndex, Control, ControlError, Inbound, Subscription};
 use corelog_engine::controller::{
     Controller, ControllerEffect, ControllerEvent, ControllerSettings,
 };
@@ -22,6 +22,7 @@ use corelog_shard::resolved_settings::KnownController;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
+use super::distribution::Distribution;
 use super::health_monitor::HealthMonitor;
 use super::rebalance::{SizePoller, report_sizes};
 use super::shutdown::busy_share_sessions;
@@ -55,6 +56,7 @@ struct ControllerDriver {
     controller: Controller,
     control: Control,
     cores: CoreSenders,
+    distribution: Distribution,
     health: HealthMonitor,
     pending_commands: HashMap<u64, oneshot::Sender<Vec<u8>>>,
     next_command_id: u64,
@@ -64,11 +66,11 @@ struct ControllerDriver {
 }
 
 /// Drives this broker's controller until the control plane stops.
-pub(crate) async fn run_controller(
+pub(super) async fn run_controller(
     settings: ControllerSettings,
     control: Control,
     local_broker: BrokerId,
-    cores: CoreSenders,
+    distribution: Distribution,
     mut inbound: mpsc::Receiver<Inbound>,
     health: HealthMonitor,
 ) {
@@ -79,7 +81,8 @@ pub(crate) async fn run_controller(
     let mut driver = ControllerDriver {
         controller: Controller::new(settings, image, clock::now()),
         control,
-        cores,
+        cores: distribution.cores.clone(),
+        distribution,
         health,
         pending_commands: HashMap::new(),
         next_command_id: 0,
@@ -259,6 +262,16 @@ impl ControllerDriver {
             tokio::spawn(async move {
                 let count = busy_share_sessions(&cores).await;
                 respond(Some(reply), &ControllerResponse::BusyShareSessions(count));
+            });
+            return;
+        }
+        if let ControllerMessage::AwaitApplied(index) = message {
+            let distribution = self.distribution.clone();
+            tokio::spawn(async move {
+                let applied = distribution.wait_until_applied(AppliedIndex(index));
+                // The sender waits no longer.
+                let _ = tokio::time::timeout(MESSAGE_TIMEOUT, applied).await;
+                respond(Some(reply), &ControllerResponse::Ack);
             });
             return;
         }

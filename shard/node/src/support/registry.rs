@@ -132,7 +132,7 @@ impl Support {
         });
         let (index, change) = decided.await.map_err(to_rejection)?;
         if !validate_only {
-            self.wait_until_applied(index).await;
+            self.distribution.wait_until_applied(index).await;
         }
         Ok(change)
     }

@@ -77,7 +77,7 @@ impl Support {
         }
     }
 
-    fn running_peers(&self) -> Vec<BrokerId> {
+    pub(super) fn running_peers(&self) -> Vec<BrokerId> {
         self.control.read(|image| {
             let running = image.brokers().filter(|(id, broker)| {
                 *id != self.options.start.broker && !broker.fenced && !broker.stopping
