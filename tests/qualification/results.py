@@ -22,6 +22,7 @@ With `--full`, it takes about a day. Both generate this page from their recorded
 
 Only runs on a checkout without changes are recorded, and a run on another commit discards the earlier results.
 Commits that change only these results, Markdown files or their plots do not count as another commit.
+After a fix, `--keep` carries the results over to the new commit, and `--again` repeats the parts that the fix can affect.
 
 A part consists of steps, such as a block of seeds or a fuzz target. It has *passed* if all of them have, and is *incomplete* if
 a step has not run or has skipped something. Failed attempts include those of steps that passed later. Two parts run at a
@@ -64,6 +65,19 @@ def latest_commit(size):
     return max(records, key=lambda record: record["date"])["commit"] if records else None
 
 
+def carry_over(size: str, commit: str) -> None:
+    """Lets the latest results count for `commit`. Each keeps the commit on which it ran."""
+    earlier = latest_commit(size)
+    for file in list((DIRECTORY / size).glob("*.jsonl")):
+        records = load(size, file.stem, earlier)
+        for name, record in records.items():
+            if record["result"] in (PASSED, INCOMPLETE):
+                records[name] = {"ran_on": earlier, **record, "commit": commit}
+            else:
+                records[name] = not_run(name, commit, record)
+        save(size, file.stem, records)
+
+
 def row(part, records):
     finished = [record for record in records if record["result"] != NOT_RUN]
     results = Counter(record["result"] for record in records)
@@ -91,6 +105,7 @@ def section(size, parts):
     if not commit:
         return [heading, f"No run of `{SIZES[size]}` is recorded."]
     table, notes, absent = [], [], []
+    carried: dict[str, Counter[str]] = {}
     for part in parts:
         records = load(size, part.__name__, commit).values()
         cells = row(part.__name__, records)
@@ -100,9 +115,14 @@ def section(size, parts):
         table.append("| " + " | ".join(map(str, cells)) + " |")
         for record in records:
             step = f"`{part.__name__}:{record['step']}`"
+            if record.get("ran_on", commit) != commit:
+                carried.setdefault(record["ran_on"], Counter())[part.__name__] += 1
             if record["result"] == FAILED:
                 notes.append(f"- {step} failed.")
             notes += [f"- {step} skipped: {skip}" for skip in record.get("skips", [])]
+    for earlier, counts in carried.items():
+        steps = ", ".join(f"`{name}` ({count})" for name, count in counts.items())
+        notes.append(f"- Steps that ran on commit {earlier}, before fixes that cannot affect them: {steps}.")
     if absent:
         notes.append(f"- Not run: {', '.join(absent)}.")
     return [heading, f"The results of `{SIZES[size]}` on commit {commit}:\n", HEADER, *table, *(["", *notes] if notes else [])]

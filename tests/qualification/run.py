@@ -181,7 +181,9 @@ def main():
     parser.add_argument("--first-seed", type=int, default=FIRST_SEED, metavar="SEED", help="for the simulator; default: %(default)s")
     parser.add_argument("--seeds", type=int, metavar="COUNT", help="the size of the part `seeds`; adds to the results of other seeds")
     parser.add_argument("--again", action="store_true", help="discard the earlier results of these steps first")
-    parser.add_argument("--trial", action="store_true", help="neither read nor record results; allows uncommitted changes")
+    recording = parser.add_mutually_exclusive_group()
+    recording.add_argument("--keep", action="store_true", help="only carry the results over to this commit, after a fix")
+    recording.add_argument("--trial", action="store_true", help="neither read nor record results; allows uncommitted changes")
     parser.add_argument("--page", action="store_true", help="only generate the page, as is needed after a merge")
     arguments = parser.parse_args()
     selections = [text.partition(":") for text in arguments.parts or parts]
@@ -193,6 +195,10 @@ def main():
     commit = None if arguments.trial else current_commit()
     if not commit and not arguments.trial:
         sys.exit("The checkout has changes, so no result could be recorded. Commit them, or use --trial.")
+    if arguments.keep and commit:
+        results.carry_over("full" if arguments.full else "default", commit)
+        results.PAGE.write_text(results.page(PARTS))
+        return 0
     for directory in "locks", "logs":
         (OUTPUT / directory).mkdir(parents=True, exist_ok=True)
     for number in signal.SIGINT, signal.SIGTERM:

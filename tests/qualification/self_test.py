@@ -73,6 +73,14 @@ class RunTest(unittest.TestCase):
         self.check("demo:a", 0, f"(?s)commit {second}:.*demo; incomplete; 1 of 2.*Not run: `other`")
         self.assertFalse((self.root / results.DIRECTORY / "default/other.jsonl").exists())
 
+    def test_kept_results_name_the_commit_on_which_they_ran(self):
+        self.check("", 1, "failed; 1 of 2", a="false")
+        (self.root / "fix").touch()
+        second = self.commit()
+        self.check("--keep", 0, f"(?s)commit {second}:.*demo; incomplete; 1 of 2")
+        self.check("", 0, rf"(?s)demo; passed; 2 of 2;.* 1;.*commit {self.first}, .*`demo` \(1\), `other` \(1\)\.", b="false")
+        self.check("other --again", 0, r": `demo` \(1\)\.")
+
     def test_markdown_commit_keeps_the_results(self):
         self.check("", 0, "demo; passed")
         (self.root / "docs/limits.md").touch()
