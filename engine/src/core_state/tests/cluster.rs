@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::string::{String, ToString};
 use std::vec::Vec;
 
-use super::harness::{OFFSETS, ORDERS, partition};
+use super::harness::{OFFSETS, ORDERS, partition, settings_change};
 use crate::controller::{BrokerStart, initialize_log, start_broker};
 use crate::core_state::{CoreSettings, CoreState};
 use crate::disk::OperationId;
@@ -349,6 +349,12 @@ impl Cluster {
                 Effect::Report(report) => self.reports.push((broker, report)),
             }
         }
+    }
+
+    /// Changes settings of the topic `orders`, and lets the brokers apply them.
+    pub fn configure(&mut self, values: &[(&str, &str)]) {
+        self.commit(settings_change(&self.image, ORDERS, values));
+        self.run();
     }
 
     /// Commits a metadata record and delivers it to the brokers.

@@ -16,7 +16,6 @@ use crate::core_state::CoreSettings;
 use crate::disk::LogFile;
 use crate::effect::{Event, Report};
 use crate::ids::{Offset, PartitionId};
-use crate::metadata::MetadataRecord;
 use crate::rejection::Rejection;
 use crate::request::{Publish, Request};
 use crate::tests::rng::Rng;
@@ -32,27 +31,9 @@ fn cluster(configure: impl Fn(&mut CoreSettings)) -> Cluster {
         ("min.cleanable.dirty.ratio", "0"),
         ("delete.retention.ms", "0"),
     ];
-    set(&mut cluster, &eager);
-    set(&mut cluster, &[("cleanup.policy", "compact")]);
+    cluster.configure(&eager);
+    cluster.configure(&[("cleanup.policy", "compact")]);
     cluster
-}
-
-pub(super) fn set(cluster: &mut Cluster, values: &[(&str, &str)]) {
-    let values = Vec::from_iter(
-        values
-            .iter()
-            .map(|setting| (setting.0.into(), Some(setting.1.into()))),
-    );
-    let topic = cluster.image.topic(ORDERS).unwrap();
-    let expected = topic.tag();
-    let settings = topic.settings.with_configs(&values).unwrap().0;
-    cluster.commit(MetadataRecord::TopicChanged {
-        topic: ORDERS,
-        expected,
-        settings,
-        added: Vec::new(),
-    });
-    cluster.run();
 }
 
 /// Publishes one batch to broker 1. The value 0 is a tombstone.
@@ -199,7 +180,7 @@ fn tombstone_stays_until_a_returning_replica_has_compacted_it() {
     let mut cluster = cluster(|_| {});
     put(&mut cluster, &[(1, 1), (2, 1)]);
     settle(&mut cluster);
-    set(&mut cluster, &[("delete.retention.ms", "11000")]);
+    cluster.configure(&[("delete.retention.ms", "11000")]);
     cluster.kill(3);
     put(&mut cluster, &[(1, 0)]);
     settle(&mut cluster);
@@ -214,7 +195,7 @@ fn tombstone_stays_until_a_returning_replica_has_compacted_it() {
 #[test]
 fn tombstone_of_an_idle_partition_expires_after_its_retention_and_a_restart() {
     let mut cluster = cluster(|_| {});
-    set(&mut cluster, &[("delete.retention.ms", "10000")]);
+    cluster.configure(&[("delete.retention.ms", "10000")]);
     put(&mut cluster, &[(1, 1), (1, 0)]);
     settle(&mut cluster);
     assert_records(&mut cluster, &[(1, 1, 0)]);
@@ -278,7 +259,7 @@ fn corrupt_segment_is_rewritten_even_after_the_policy_is_removed() {
             .iter()
             .for_each(|records| put(&mut cluster, records));
         settle(&mut cluster);
-        set(&mut cluster, &[("cleanup.policy", "delete")]);
+        cluster.configure(&[("cleanup.policy", "delete")]);
         let original = segments(&mut cluster, 1);
         cluster
             .disk(1, orders())
@@ -321,11 +302,11 @@ fn repair_waits_for_a_peer_that_has_compacted_as_far() {
 #[test]
 fn uncompacted_log_is_repaired_from_a_compacted_peer() {
     let mut cluster = cluster(|settings| settings.tail_cache_bytes = 0);
-    set(&mut cluster, &[("cleanup.policy", "delete")]);
+    cluster.configure(&[("cleanup.policy", "delete")]);
     (1..4).for_each(|value| put(&mut cluster, &[(1, value)]));
     settle(&mut cluster);
     cluster.kill(3);
-    set(&mut cluster, &[("cleanup.policy", "compact")]);
+    cluster.configure(&[("cleanup.policy", "compact")]);
     settle(&mut cluster);
     cluster
         .disk(3, orders())
@@ -348,7 +329,7 @@ fn records_are_deleted_only_with_the_delete_policy() {
         cluster.call(1, delete()).unwrap_err(),
         Rejection::TopicCompacted
     );
-    set(&mut cluster, &[("cleanup.policy", "delete, compact")]);
+    cluster.configure(&[("cleanup.policy", "delete, compact")]);
     cluster.send(1, delete());
     put(&mut cluster, &[(4, 2)]);
     settle(&mut cluster);
@@ -386,7 +367,7 @@ fn interrupted_pass_is_completed_by_all_replicas_without_the_policy() {
     while cluster.core(1).counters().compaction.bytes_read == 0 {
         cluster.advance_ms(5);
     }
-    set(&mut cluster, &[("cleanup.policy", "delete")]);
+    cluster.configure(&[("cleanup.policy", "delete")]);
     cluster.restart(1);
     cluster.elect(orders());
     cluster.run();

@@ -1,29 +1,17 @@
 //! The deduplication window on followers.
 
-use std::vec::Vec;
-
 use corelog_batch::{BatchBuilder, BatchOptions, HeaderRef, headers};
 
 use super::cluster::{Cluster, log_of, orders};
 use super::harness::{ORDERS, publish_request};
 use crate::batch_validation::VerifiedBatches;
-use crate::metadata::MetadataRecord;
 use crate::request::{Request, Response};
 
 fn set_window(cluster: &mut Cluster, window_ms: &str) {
-    let topic = cluster.image.topic(ORDERS).unwrap();
-    let values = [
+    cluster.configure(&[
         ("corelog.order", "key"),
         ("corelog.deduplication.window.ms", window_ms),
-    ];
-    let values = values.map(|(name, value)| (name.into(), Some(value.into())));
-    cluster.commit(MetadataRecord::TopicChanged {
-        topic: ORDERS,
-        expected: topic.tag(),
-        settings: topic.settings.with_configs(&values).unwrap().0,
-        added: Vec::new(),
-    });
-    cluster.run();
+    ]);
 }
 
 /// Publishes a message with this id, and returns whether it is stored.

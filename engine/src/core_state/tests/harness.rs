@@ -36,6 +36,22 @@ pub const OFFSETS: TopicId = TopicId([1; 16]);
 pub const ORDERS: TopicId = TopicId([2; 16]);
 pub const BILLS: TopicId = TopicId([3; 16]);
 
+/// The record that changes some settings of a topic.
+pub fn settings_change(image: &Image, topic: TopicId, values: &[(&str, &str)]) -> MetadataRecord {
+    let values = Vec::from_iter(
+        values
+            .iter()
+            .map(|&(name, value)| (name.into(), Some(value.into()))),
+    );
+    let current = image.topic(topic).unwrap();
+    MetadataRecord::TopicChanged {
+        topic,
+        expected: current.tag(),
+        settings: current.settings.with_configs(&values).unwrap().0,
+        added: Vec::new(),
+    }
+}
+
 pub const fn partition(topic: TopicId, index: u32) -> PartitionId {
     PartitionId {
         topic,
@@ -337,18 +353,7 @@ impl Broker {
 
     /// Changes settings of a topic.
     pub fn configure(&mut self, topic: TopicId, values: &[(&str, &str)]) {
-        let values = Vec::from_iter(
-            values
-                .iter()
-                .map(|setting| (setting.0.into(), Some(setting.1.into()))),
-        );
-        let current = self.image.topic(topic).unwrap();
-        self.commit(MetadataRecord::TopicChanged {
-            topic,
-            expected: current.tag(),
-            settings: current.settings.with_configs(&values).unwrap().0,
-            added: Vec::new(),
-        });
+        self.commit(settings_change(&self.image, topic, values));
     }
 
     /// Creates a second tenant with a topic, and returns its first partition.

@@ -5,7 +5,7 @@ use std::vec::Vec;
 use corelog_batch::BatchHeader;
 
 use super::cluster::{Cluster, fetch, log_of, orders};
-use super::compaction::{batches, put, set, settle};
+use super::compaction::{batches, put, settle};
 use super::harness::ORDERS;
 use crate::effect::Report;
 use crate::ids::{LeaderEpoch, Offset};
@@ -156,8 +156,8 @@ fn replicas_copy_records_of_evicted_epochs() {
     assert_catches_up(&mut cluster, 7);
 
     let eager = [("segment.ms", "1000"), ("min.cleanable.dirty.ratio", "0")];
-    set(&mut cluster, &eager);
-    set(&mut cluster, &[("cleanup.policy", "compact,delete")]);
+    cluster.configure(&eager);
+    cluster.configure(&[("cleanup.policy", "compact,delete")]);
     settle(&mut cluster);
     let placeholder = batches(&mut cluster, 1)[1].0;
     assert_eq!((placeholder.base_offset, placeholder.next_offset()), (1, 3));

@@ -6,7 +6,6 @@ use corelog_batch::compaction::{empty_batch, placeholder};
 use corelog_batch::{BatchBuilder, BatchOptions};
 
 use super::cluster::{self, Cluster, orders};
-use super::compaction::set;
 use crate::batch_validation::{BatchValidator, Progress, PublishRules};
 use crate::ids::{Offset, Producer, ProducerEpoch, ProducerId, TopicId, TransactionSerial};
 use crate::partition::mirror::MirrorFence;
@@ -17,7 +16,7 @@ use crate::transaction::{Marker, Outcome};
 const SOURCE: TopicId = TopicId([0xab; 16]);
 
 fn make_mirror(cluster: &mut Cluster) {
-    set(cluster, &[("corelog.mirror.source", &"ab".repeat(16))]);
+    cluster.configure(&[("corelog.mirror.source", &"ab".repeat(16))]);
 }
 
 fn record_at(offset: i64, options: BatchOptions) -> Vec<u8> {
@@ -54,7 +53,7 @@ fn mirrored_batches_are_stored_once_at_their_own_offsets() {
     let conflict = Err(Rejection::MirrorConflict);
     assert_eq!(append(&mut cluster, SOURCE, &[record(0)]), conflict);
     make_mirror(&mut cluster);
-    set(&mut cluster, &[("message.timestamp.type", "LogAppendTime")]);
+    cluster.configure(&[("message.timestamp.type", "LogAppendTime")]);
     assert_eq!(append(&mut cluster, TopicId::ZERO, &[record(0)]), conflict);
     assert_eq!(append(&mut cluster, SOURCE, &[record(1)]), conflict);
 
@@ -73,7 +72,7 @@ fn mirrored_batches_are_stored_once_at_their_own_offsets() {
         assert_eq!((log.end(), log.is_compacted()), (Offset(1_000_001), true));
     }
 
-    set(&mut cluster, &[("corelog.mirror.source", "")]);
+    cluster.configure(&[("corelog.mirror.source", "")]);
     assert_eq!(append(&mut cluster, SOURCE, &[record(1_000_001)]), conflict);
     let published = cluster.publish(1, 0).unwrap();
     assert_eq!(published.first_offset, Offset(1_000_001));
@@ -135,7 +134,7 @@ fn former_leader_does_not_claim_that_a_stored_batch_was_rejected() {
     make_mirror(&mut cluster);
     cluster.isolate(1, true);
     cluster.pause_metadata(1, true);
-    set(&mut cluster, &[("corelog.mirror.source", "")]);
+    cluster.configure(&[("corelog.mirror.source", "")]);
     cluster.elect(orders());
     cluster.advance_ms(100);
     let successor = cluster.image.partition(orders()).unwrap().leader;
@@ -154,10 +153,7 @@ fn fence_holds_only_while_the_topic_mirrors_its_source() {
     make_mirror(&mut cluster);
     assert_eq!(fence.check(&cluster.image), Ok(()));
     for frozen_or_promoted in ["0".repeat(32).as_str(), ""] {
-        set(
-            &mut cluster,
-            &[("corelog.mirror.source", frozen_or_promoted)],
-        );
+        cluster.configure(&[("corelog.mirror.source", frozen_or_promoted)]);
         assert_eq!(fence.check(&cluster.image), Err(Rejection::MirrorConflict));
     }
 }
