@@ -55,7 +55,6 @@ const RESIGN_INTERVAL_MS: u64 = 2_000;
 struct ControllerDriver {
     controller: Controller,
     control: Control,
-    cores: CoreSenders,
     distribution: Distribution,
     health: HealthMonitor,
     pending_commands: HashMap<u64, oneshot::Sender<Vec<u8>>>,
@@ -81,7 +80,6 @@ pub(super) async fn run_controller(
     let mut driver = ControllerDriver {
         controller: Controller::new(settings, image, clock::now()),
         control,
-        cores: distribution.cores.clone(),
         distribution,
         health,
         pending_commands: HashMap::new(),
@@ -211,7 +209,7 @@ impl ControllerDriver {
             Inbound::Disconnected(caller) => {
                 let broker = caller.broker;
                 let incarnation = caller.incarnation;
-                for core in &self.cores {
+                for core in &self.distribution.cores {
                     // A core with a full inbox merely responds to leader lookups without waiting.
                     let _ = core.try_send(ToCore::PeerDisconnected(broker, incarnation));
                 }
@@ -254,11 +252,11 @@ impl ControllerDriver {
         }
         if message == ControllerMessage::LogSizes {
             let disk = self.health.space.total();
-            tokio::spawn(report_sizes(self.cores.clone(), disk, reply));
+            tokio::spawn(report_sizes(self.distribution.cores.clone(), disk, reply));
             return;
         }
         if message == ControllerMessage::BusyShareSessions {
-            let cores = self.cores.clone();
+            let cores = self.distribution.cores.clone();
             tokio::spawn(async move {
                 let count = busy_share_sessions(&cores).await;
                 respond(Some(reply), &ControllerResponse::BusyShareSessions(count));
@@ -276,15 +274,18 @@ impl ControllerDriver {
             return;
         }
         if let ControllerMessage::Drives(request) = message {
-            let served =
-                drive_requests::serve(self.health.space.describe(), self.cores.clone(), request);
+            let served = drive_requests::serve(
+                self.health.space.describe(),
+                self.distribution.cores.clone(),
+                request,
+            );
             tokio::spawn(
                 async move { respond(Some(reply), &ControllerResponse::Drives(served.await)) },
             );
             return;
         }
         if let ControllerMessage::Request(core, partition, request) = message {
-            if let Some(core) = self.cores.get(usize::from(core.get())) {
+            if let Some(core) = self.distribution.cores.get(usize::from(core.get())) {
                 // The controller retries if necessary.
                 let _ = core.try_send(ToCore::Control(partition, request));
             }
