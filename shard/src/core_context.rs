@@ -32,6 +32,7 @@ pub(crate) struct CoreContext {
     /// Triggered when the core stops accepting work.
     pub stopping: Rc<StopSignal>,
     generation: Cell<Generation>,
+    metadata_generation: Cell<Generation>,
 }
 
 impl fmt::Debug for CoreContext {
@@ -62,6 +63,7 @@ impl CoreContext {
             support,
             stopping: Rc::default(),
             generation: Cell::default(),
+            metadata_generation: Cell::default(),
         })
     }
 
@@ -73,12 +75,18 @@ impl CoreContext {
         step(&mut state);
         if facts(&state) != before {
             self.start_generation();
+            self.metadata_generation.set(self.generation());
         }
     }
 
     #[inline]
     pub fn generation(&self) -> Generation {
         self.generation.get()
+    }
+
+    #[inline]
+    pub fn metadata_generation(&self) -> Generation {
+        self.metadata_generation.get()
     }
 
     /// Outdates every [`Memo`](crate::memo::Memo) of the core.

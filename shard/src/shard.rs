@@ -264,6 +264,12 @@ impl Shard {
         self.context.generation()
     }
 
+    /// The generation in which the metadata, or whether it is stale, last changed. Reports of usage leave it alone.
+    #[inline]
+    pub fn metadata_generation(&self) -> Generation {
+        self.context.metadata_generation()
+    }
+
     /// The effective cluster settings.
     pub fn config(&self) -> Config {
         self.context.config()

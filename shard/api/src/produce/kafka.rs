@@ -3,8 +3,9 @@
 mod known_topics;
 
 use std::cell::RefCell;
-use std::pin::pin;
+use std::future::poll_fn;
 use std::rc::Rc;
+use std::task::{Context, Poll};
 
 use corelog_batch::BatchError;
 use corelog_engine::batch_validation::{InvalidRecords, PublishRejection};
@@ -27,7 +28,7 @@ use self::known_topics::{KnownTopic, KnownTopics};
 use super::service::{PendingPublish, Produce};
 use crate::cluster::kafka::failover::{current_leader, wait_for_leader};
 use crate::counters::Counter;
-use crate::kafka::call::{Call, Disconnect, Pending, ResponseAction};
+use crate::kafka::call::{Call, Disconnect, ResponseAction};
 use crate::kafka::client_library::Kind;
 use crate::kafka::refresh::Refresh;
 
@@ -87,16 +88,23 @@ impl Publishing {
         let received_at = clock::resumed_at();
         let is_refused =
             refresh.on_produce(request.acks, |id| has_topic(&call, request.clone(), id));
-        let mut this = Box::new(Self {
-            entries: Vec::with_capacity(request.partitions),
-            admitted: admit(&call, &request, is_refused, received_at),
-            call,
-            refresh: Rc::clone(refresh),
-            received_at,
-            is_refused,
-            topics: 0,
-            request,
-        });
+        // With the memory allocated first, the fields are written in place instead of being copied there.
+        let mut this = Box::write(
+            Box::new_uninit(),
+            Self {
+                entries: Vec::with_capacity(request.partitions),
+                admitted: Err(Rejection::NotLeader),
+                call,
+                refresh: Rc::clone(refresh),
+                received_at,
+                is_refused,
+                topics: 0,
+                request,
+            },
+        );
+        if !is_refused {
+            this.admitted = admit(&this.call, &this.request, received_at);
+        }
         if let Ok(produce) = &mut this.admitted {
             produce.list_invalid_records();
             produce.set_library(refresh.library.default_hash(), refresh.library.grace_ms());
@@ -159,9 +167,9 @@ impl Publishing {
                         Err(rejection) => break 'submit Err(Failure::of(rejection)),
                     };
                     let follows_rejected = submission.follows_rejected;
-                    // Awaiting the future itself would first copy all of its state.
-                    let outcome =
-                        pin!(produce.submit(target, partition, records, follows_rejected)).await;
+                    let outcome = produce
+                        .submit(target, partition, records, follows_rejected)
+                        .await;
                     if let Some((id, check)) = produce.take_key_check() {
                         let is_reminded =
                             self.refresh
@@ -205,35 +213,41 @@ impl Publishing {
         }
     }
 
-    /// The response, which must follow [`Self::submit`].
-    pub fn respond(mut self: Box<Self>) -> Pending {
-        Pending::deferred(async move {
-            if let Ok(produce) = &mut self.admitted {
-                produce.until_answered().await;
+    /// Whether all batches have their results. It must follow [`Self::submit`].
+    #[inline]
+    pub fn poll_answered(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        match &mut self.admitted {
+            Ok(produce) => produce.poll_answered(context),
+            Err(_) => Poll::Ready(()),
+        }
+    }
+
+    /// Waits for the results, and builds the response. It must follow [`Self::submit`].
+    #[inline(always)]
+    pub async fn respond(mut self: Box<Self>) -> ResponseAction {
+        poll_fn(|context| self.poll_answered(context)).await;
+        let call = &self.call;
+        let mut response = ResponseBuilder::new(call.correlation_id, call.version, self.topics);
+        let mut first_rejection = None;
+        for entry in &self.entries {
+            consume_budget().await;
+            if !self.add_success(&mut response, entry) {
+                // Boxing keeps the state of this rare case out of every request's future.
+                let added = Box::pin(self.add_failure(&mut response, entry));
+                first_rejection = first_rejection.or(Some(added.await));
             }
-            let call = &self.call;
-            let mut response = ResponseBuilder::new(call.correlation_id, call.version, self.topics);
-            let mut first_rejection = None;
-            for entry in &self.entries {
-                consume_budget().await;
-                if !self.add_success(&mut response, entry) {
-                    // Boxing keeps the state of this rare case out of every request's future.
-                    let added = Box::pin(self.add_failure(&mut response, entry));
-                    first_rejection = first_rejection.or(Some(added.await));
-                }
+        }
+        match (self.request.acks, first_rejection) {
+            (0, None) => ResponseAction::NoResponse,
+            (0, Some(rejection)) => {
+                ResponseAction::Close(Disconnect::Acks0Rejected(rejection.into()))
             }
-            match (self.request.acks, first_rejection) {
-                (0, None) => ResponseAction::NoResponse,
-                (0, Some(rejection)) => {
-                    ResponseAction::Close(Disconnect::Acks0Rejected(rejection.into()))
-                }
-                _ => call.send_encoded(
-                    ApiKey::Produce,
-                    response.finish(call.throttle.time_ms(&call.service)),
-                    None,
-                ),
-            }
-        })
+            _ => call.send_encoded(
+                ApiKey::Produce,
+                response.finish(call.throttle.time_ms(&call.service)),
+                None,
+            ),
+        }
     }
 
     /// The result of an entry, once the request is answered.
@@ -287,15 +301,7 @@ fn has_topic(call: &Call, mut request: ProduceView, id: TopicId) -> bool {
 }
 
 #[inline(always)]
-fn admit(
-    call: &Call,
-    request: &ProduceView,
-    is_refused: bool,
-    now: Monotonic,
-) -> Result<Produce, Rejection> {
-    if is_refused {
-        return Err(Rejection::NotLeader);
-    }
+fn admit(call: &Call, request: &ProduceView, now: Monotonic) -> Result<Produce, Rejection> {
     if !(-1..=1).contains(&request.acks) {
         return Err(Rejection::InvalidRequiredAcks);
     }

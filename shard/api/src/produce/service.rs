@@ -17,7 +17,7 @@ mod validation;
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::task::{Poll, ready};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use corelog_batch::{Compression, KeyHash};
@@ -104,6 +104,27 @@ enum GroupState {
     },
     Sent(PendingGroup),
     Answered(GroupResult),
+}
+
+/// Where the batches of one [`Produce::submit`] go.
+#[derive(Clone, Copy)]
+struct Destination<'a> {
+    target: &'a ProduceTarget,
+    partition: PartitionIndex,
+    follows_rejected: bool,
+}
+
+/// How far batches have come without waiting.
+enum Start {
+    Queued(PendingPublish, NextStep),
+    Unfinished(Box<Unfinished>),
+}
+
+/// Batches that may have to wait for a thread, a permit or a quota.
+struct Unfinished {
+    validation: Validation,
+    /// The result of the first step, unless that needs another thread.
+    first_step: Option<Result<Progress, PublishRejection>>,
 }
 
 /// What must happen before the next batch is submitted.
@@ -210,6 +231,34 @@ impl Produce {
         records: Bytes,
         follows_rejected: bool,
     ) -> Result<PendingPublish, PublishRejection> {
+        tenants::yield_if_due().await;
+        let destination = Destination {
+            target,
+            partition,
+            follows_rejected,
+        };
+        let (pending, next) = match self.start(destination, records)? {
+            Start::Queued(pending, next) => (pending, next),
+            Start::Unfinished(rest) => Box::pin(self.finish(destination, rest)).await?,
+        };
+        match next {
+            NextStep::Nothing => {}
+            NextStep::Send => self.send(pending.group).await,
+            NextStep::AwaitResult => {
+                self.dispatch().await;
+                self.until_answered().await;
+            }
+        }
+        Ok(pending)
+    }
+
+    /// The part of [`Self::submit`] that never waits. Its state stays on the stack, where a future would have to be copied with it.
+    fn start(
+        &mut self,
+        destination: Destination<'_>,
+        records: Bytes,
+    ) -> Result<Start, PublishRejection> {
+        let target = destination.target;
         if target.is_tiered {
             self.service.meter.admit_tiered()?;
         }
@@ -217,30 +266,51 @@ impl Produce {
             return Err(rejection.into());
         }
         let mut validation = Validation::new(records, self.received.apply_to(target.rules));
-        validation
-            .validator
-            .list_invalid_records(self.invalid_record_limit);
+        let validator = &mut validation.validator;
+        validator.list_invalid_records(self.invalid_record_limit);
         if let Some(routing) = &target.routing {
-            (validation.validator).check_keys(
-                routing.clone(),
-                partition.get(),
-                self.client_default,
-            );
+            let partition = destination.partition.get();
+            validator.check_keys(routing.clone(), partition, self.client_default);
         }
+        let first_step = if validation.needs_thread() {
+            None
+        } else {
+            match validation.step() {
+                Ok(Progress::Done(batches)) if validation.is_as_received(&batches) => {
+                    let (pending, next) = self.enqueue(destination, &validation, batches)?;
+                    return Ok(Start::Queued(pending, next));
+                }
+                progress => Some(progress),
+            }
+        };
+        Ok(Start::Unfinished(Box::new(Unfinished {
+            validation,
+            first_step,
+        })))
+    }
+
+    /// Completes the validation of batches that are large, compressed, rewritten or invalid, pays for them, and queues them.
+    async fn finish(
+        &mut self,
+        destination: Destination<'_>,
+        mut rest: Box<Unfinished>,
+    ) -> Result<(PendingPublish, NextStep), PublishRejection> {
+        let Unfinished {
+            validation,
+            first_step,
+        } = &mut *rest;
         let mut expansion = Expansion {
             charged: validation.received,
             rewritten: None,
         };
-        tenants::yield_if_due().await;
-        // Boxing keeps the state of the waits, which most batches skip, out of every connection's future.
         let mut batches = loop {
-            let progress = if validation.needs_thread() {
-                Box::pin(validation.step_on_thread(&self.service)).await
-            } else {
-                validation.step()
+            let progress = match first_step.take() {
+                Some(progress) => progress,
+                None if validation.needs_thread() => validation.step_on_thread(&self.service).await,
+                None => validation.step(),
             };
             if validation.validator.is_decompressing() {
-                Box::pin(validation.pause(&self.service)).await;
+                validation.pause(&self.service).await;
                 continue;
             }
             validation.end_batch().await;
@@ -253,69 +323,58 @@ impl Produce {
                     self.count_invalid_batch();
                     self.invalid_records = validation.validator.take_invalid_records();
                     // It pays too, or a client could have the broker decompress data at no cost to its quota.
-                    let _ = Box::pin(self.pay(&validation, &mut expansion, 0)).await;
+                    let _ = self.pay(validation, &mut expansion, 0).await;
                     return Err(*error);
                 }
             };
             if growth > 0 || validation.validator.decompressed_bytes() > 0 {
-                Box::pin(self.admit_expansion(&validation, &mut expansion, growth)).await?;
+                self.admit_expansion(validation, &mut expansion, growth)
+                    .await?;
             }
             match progress {
                 Ok(Progress::Done(batches)) => break batches,
                 _ => tenants::yield_if_due().await,
             }
         };
-        if let Some(compression) = validation.validator.compression()
-            && !batches.uses_codec(compression.codec)
-        {
-            batches = Box::pin(self.recompress(batches, compression, target)).await?;
+        if let Some(compression) = validation.missing_compression(&batches) {
+            batches = self
+                .recompress(batches, compression, destination.target)
+                .await?;
         }
         expansion.rewritten = None;
         let stored = batches.bytes().len();
         if stored > validation.received {
-            Box::pin(self.admit_growth(&validation, &mut expansion, stored)).await?;
+            self.admit_growth(validation, &mut expansion, stored)
+                .await?;
         }
-        let grace_ms = self.grace_ms;
-        self.key_check = (validation.validator.key_check())
-            .map(|check| (target.topic, KeyCheck { grace_ms, ..check }));
-        let partition = PartitionId {
-            topic: target.topic,
-            partition,
-        };
-        let (pending, next) =
-            self.enqueue(partition, batches, validation.received, follows_rejected)?;
-        match next {
-            NextStep::Nothing => {}
-            NextStep::Send => self.send(pending.group).await,
-            NextStep::AwaitResult => {
-                self.dispatch().await;
-                self.until_answered().await;
-            }
-        }
-        Ok(pending)
+        Ok(self.enqueue(destination, validation, batches)?)
     }
 
     /// Waits until each batch meets its topic's durability requirement or fails. It must follow [`Self::dispatch`].
     pub fn until_answered(&mut self) -> impl Future<Output = ()> {
-        poll_fn(move |context| {
-            while let Some(Group { state, .. }) = self.groups.get_mut(self.answered) {
-                match state {
-                    GroupState::Sent(pending) => {
-                        let result = ready!(Pin::new(pending).poll(context));
-                        if let Ok(results) = &result {
-                            self.timer.observe(results);
-                        }
-                        *state = GroupState::Answered(result);
+        poll_fn(move |context| self.poll_answered(context))
+    }
+
+    /// See [`Self::until_answered`].
+    #[inline]
+    pub fn poll_answered(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        while let Some(Group { state, .. }) = self.groups.get_mut(self.answered) {
+            match state {
+                GroupState::Sent(pending) => {
+                    let result = ready!(Pin::new(pending).poll(context));
+                    if let Ok(results) = &result {
+                        self.timer.observe(results);
                     }
-                    GroupState::Answered(_) => {}
-                    GroupState::Unsent { .. } => {
-                        unreachable!("a batch was awaited before it was dispatched")
-                    }
+                    *state = GroupState::Answered(result);
                 }
-                self.answered += 1;
+                GroupState::Answered(_) => {}
+                GroupState::Unsent { .. } => {
+                    unreachable!("a batch was awaited before it was dispatched")
+                }
             }
-            Poll::Ready(())
-        })
+            self.answered += 1;
+        }
+        Poll::Ready(())
     }
 
     /// The result of a batch. It must follow [`Self::until_answered`].
@@ -332,14 +391,21 @@ impl Produce {
         }
     }
 
-    /// Charges validated batches that arrived as `received` bytes, and adds them to the group of their core.
+    /// Charges validated batches, and adds them to the group of their core.
+    #[inline(always)]
     fn enqueue(
         &mut self,
-        partition: PartitionId,
+        destination: Destination<'_>,
+        validation: &Validation,
         batches: VerifiedBatches,
-        received: usize,
-        follows_rejected: bool,
     ) -> Result<(PendingPublish, NextStep), Rejection> {
+        let partition = PartitionId {
+            topic: destination.target.topic,
+            partition: destination.partition,
+        };
+        let (received, grace_ms) = (validation.received, self.grace_ms);
+        self.key_check = (validation.validator.key_check())
+            .map(|check| (partition.topic, KeyCheck { grace_ms, ..check }));
         let is_transactional = |batch: &VerifiedBatch| batch.header.attributes.is_transactional();
         let transaction = match &self.transaction {
             _ if !batches.batches().iter().any(is_transactional) => None,
@@ -387,7 +453,7 @@ impl Produce {
             batches,
             leader_epoch: None,
             deadline: self.deadline,
-            follows_rejected,
+            follows_rejected: destination.follows_rejected,
             ignores_min_insync: self.ignores_min_insync,
             transaction,
             serial: None,
@@ -550,7 +616,7 @@ impl Service {
 
 impl Publisher<'_> {
     /// Admits a produce request that began to arrive at `arrived_at` and was complete at `now`. See [`Publish::ignores_min_insync`].
-    #[inline]
+    #[inline(always)]
     pub fn begin(
         self,
         arrived_at: Monotonic,

@@ -29,7 +29,7 @@ pub(super) struct KnownTopics {
 impl KnownTopics {
     #[inline]
     pub fn find(&mut self, call: &Call, topic: ProduceTopic<'_>) -> Rc<KnownTopic> {
-        let generation = call.shard.generation();
+        let generation = call.shard.metadata_generation();
         if std::mem::replace(&mut self.generation, generation) != generation {
             self.topics.clear();
         }

@@ -40,7 +40,7 @@ impl Reception {
     }
 }
 
-/// A topic that the principal may write to. It holds for one [`Generation`](crate::memo::Generation) of the core.
+/// A topic that the principal may write to. It holds until the core's metadata changes or becomes stale.
 #[derive(Clone)]
 pub struct ProduceTarget {
     pub(super) topic: TopicId,

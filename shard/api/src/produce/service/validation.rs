@@ -4,7 +4,10 @@
 //! for a quota while it holds one.
 
 use bytes::Bytes;
-use corelog_engine::batch_validation::{BatchValidator, Progress, PublishRejection, PublishRules};
+use corelog_batch::Compression;
+use corelog_engine::batch_validation::{
+    BatchValidator, Progress, PublishRejection, PublishRules, VerifiedBatches,
+};
 use corelog_runtime::{tenants, yield_now};
 
 use crate::semaphore::Permit;
@@ -60,6 +63,21 @@ impl Validation {
         self.validator.step(SLICE_BYTES)
     }
 
+    /// Whether the validated `batches` can be stored at no cost beyond their size as received.
+    #[inline]
+    pub(super) fn is_as_received(&self, batches: &VerifiedBatches) -> bool {
+        self.validator.decompressed_bytes() == 0
+            && batches.bytes().len() <= self.received
+            && self.missing_compression(batches).is_none()
+    }
+
+    /// The compression that the validated `batches` must be given, if any.
+    #[inline]
+    pub(super) fn missing_compression(&self, batches: &VerifiedBatches) -> Option<Compression> {
+        let compression = self.validator.compression();
+        compression.filter(|compression| !batches.uses_codec(compression.codec))
+    }
+
     pub(super) async fn step_on_thread(
         &mut self,
         service: &Service,
@@ -94,7 +112,6 @@ impl Validation {
     }
 
     /// Follows a step that has ended with a batch. Returns the permit, and yields in proportion to the step's work.
-    #[inline]
     pub(super) fn end_batch(&mut self) -> corelog_runtime::Yield {
         self.permit = None;
         self.batch_start = self.validator.decompressed_bytes();

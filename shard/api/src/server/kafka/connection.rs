@@ -16,7 +16,7 @@ use corelog_wire::{
 
 use super::frame_reader::FrameReader;
 use super::oversized::read_without_records;
-use super::response_queue::{InFlightRequest, ResponseQueue};
+use super::response_queue::{InFlightRequest, Reply, ResponseQueue};
 use super::response_writer::ResponseWriter;
 use super::sasl::Exchange;
 use super::{dispatch, request_limits};
@@ -338,7 +338,7 @@ async fn read_request(
                         let mut publishing = Publishing::new(call, refresh, request);
                         publishing.submit(&connection.producer).await;
                         Started {
-                            pending: publishing.respond(),
+                            reply: Reply::Produce(publishing),
                             entry_reservation,
                             is_barrier: false,
                         }
@@ -370,7 +370,7 @@ async fn read_request(
     };
     queue.push(InFlightRequest {
         share: tenants::current(),
-        pending: started.pending,
+        reply: started.reply,
         reservation,
         entry_reservation: started.entry_reservation,
         bytes,
@@ -383,7 +383,7 @@ async fn read_request(
 
 /// A request that its handler has started, or that was rejected.
 struct Started {
-    pending: Pending,
+    reply: Reply,
     entry_reservation: Option<Box<Reservation>>,
     is_barrier: bool,
 }
@@ -391,7 +391,7 @@ struct Started {
 impl Started {
     fn ready(action: ResponseAction) -> Self {
         Self {
-            pending: Pending::ready(action),
+            reply: Reply::Other(Pending::ready(action)),
             entry_reservation: None,
             is_barrier: false,
         }
@@ -434,7 +434,7 @@ async fn start_request(
         None => dispatch::handle_request(connection, call, api, client_id, body).await?,
     };
     Ok(Started {
-        pending,
+        reply: Reply::Other(pending),
         entry_reservation,
         is_barrier: dispatch::is_barrier(api, size.entries)
             || throttle::is_charged_late(&connection.caller.service, api),
@@ -466,7 +466,7 @@ async fn write_loop(
     loop {
         let InFlightRequest {
             share,
-            pending,
+            reply,
             reservation,
             mut entry_reservation,
             bytes,
@@ -476,9 +476,10 @@ async fn write_loop(
         } = queue.next().await;
         tenants::assign(share);
         tenants::yield_if_due().await;
-        let action = match pending {
-            Pending::Ready(action) => *action,
-            Pending::Deferred(response) => response.await,
+        let action = match reply {
+            Reply::Produce(publishing) => publishing.respond().await,
+            Reply::Other(Pending::Ready(action)) => *action,
+            Reply::Other(Pending::Deferred(response)) => response.await,
         };
         let sent = match action {
             ResponseAction::Send(encoded, response_reservation) => {

@@ -10,11 +10,12 @@ use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 use corelog_engine::fairness::Share;
 
 use crate::kafka::call::Pending;
+use crate::produce::kafka::Publishing;
 use crate::quotas::RequestPermit;
 use crate::reservation::Reservation;
 use crate::shard::InFlightGuard;
@@ -22,12 +23,35 @@ use crate::shard::InFlightGuard;
 /// Maximum in-flight requests per connection.
 const REQUESTS_MAX: usize = 64;
 
+/// The source of a response.
+pub(super) enum Reply {
+    /// A Produce request, which needs no future of its own.
+    Produce(Box<Publishing>),
+    Other(Pending),
+}
+
+impl Reply {
+    /// Whether the writer has work to do. Otherwise `context` is woken later.
+    #[inline]
+    fn poll_progress(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        match self {
+            Self::Produce(publishing) => publishing.poll_answered(context),
+            Self::Other(Pending::Ready(_)) => Poll::Ready(()),
+            Self::Other(Pending::Deferred(response)) => {
+                let action = ready!(response.as_mut().poll(context));
+                *self = Self::Other(Pending::ready(action));
+                Poll::Ready(())
+            }
+        }
+    }
+}
+
 /// A request whose response has not been sent yet.
 pub(super) struct InFlightRequest {
     /// The tenant that the writer task works for.
     pub share: Share,
     /// The eventual response.
-    pub pending: Pending,
+    pub reply: Reply,
     /// Memory reserved for the request until its response is sent.
     pub reservation: Reservation,
     /// Memory reserved for the entries of the request, if it has many.
@@ -97,13 +121,11 @@ impl ResponseQueue {
     /// Adds the next request.
     pub fn push(&self, mut request: InFlightRequest) {
         // The writer waits only if all earlier responses are sent. It sleeps on until this one has made progress.
-        let mut writer = self.state.borrow_mut().writer.take();
-        if let (Some(waker), Pending::Deferred(response)) = (&writer, &mut request.pending) {
-            match response.as_mut().poll(&mut Context::from_waker(waker)) {
-                Poll::Ready(action) => request.pending = Pending::ready(action),
-                Poll::Pending => writer = None,
-            }
-        }
+        let writer = self.state.borrow_mut().writer.take();
+        let writer = writer.filter(|waker| {
+            let progress = request.reply.poll_progress(&mut Context::from_waker(waker));
+            progress.is_ready()
+        });
         let mut state = self.state.borrow_mut();
         debug_assert!(
             state.requests == 0 || !state.ends_with_barrier,
