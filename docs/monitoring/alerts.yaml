@@ -348,7 +348,7 @@ groups:
         expr: sum by (instance) (increase(corelog_scrub_errors_total[1h])) > 0
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $labels.instance }}: the scrubber found a corrupt or unreadable segment"
+          summary: "{{ $labels.instance }}: a segment is corrupt or unreadable"
           runbook_url: file:///usr/share/doc/corelog/docs/runbooks.md#corelogscruberrors
 
       - alert: CorelogTransactionHanging

@@ -22,8 +22,8 @@ pub enum Report {
     PeerMessageRejected(PartitionId, LogId, &'static str),
     /// The object at this path, which the partition's manifest refers to, is missing or corrupt.
     ObjectLost(PartitionId, String),
-    /// The scrubber found corrupt or unreadable data, for the given reason.
-    ScrubFailed(PartitionId, String),
+    /// A read found corrupt or unreadable data, for the given reason. A replica reports this at most once a minute.
+    ReadFailed(PartitionId, String),
     /// A compaction pass failed or skipped a batch, for the given reason.
     CompactionFailed(PartitionId, String),
     /// A partition of the topic with this name rejected a producer's partitioner. A core reports a topic at most once a minute.

@@ -146,6 +146,6 @@ pub struct StoreCounters {
     pub payloads_deleted: u64,
     /// Bytes that the scrubber has verified.
     pub bytes_scrubbed: u64,
-    /// Reads of the scrubber that found corruption or failed.
+    /// Reads of local segments that found corruption or failed, for a client, a peer or the scrubber.
     pub scrub_errors: u64,
 }

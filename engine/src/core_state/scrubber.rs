@@ -3,10 +3,7 @@
 //!
 //! Invariant: at most one read is in flight.
 
-use alloc::string::ToString;
-
 use crate::context::Context;
-use crate::effect::Report;
 use crate::ids::{Offset, PartitionId};
 use crate::limits::SCAN_READ_BYTES;
 use crate::log::{BatchChunks, LogError, LogPhase, ReadId, ReadStatus};
@@ -145,10 +142,6 @@ impl Scrubber {
         let (Some(cursor), Some(reading)) = (&mut self.cursor, self.reading.take()) else {
             return;
         };
-        if let Err(error @ (LogError::Corruption(_) | LogError::Disk { .. })) = &result {
-            cx.counters.store.scrub_errors += 1;
-            cx.report(Report::ScrubFailed(cursor.partition, error.to_string()));
-        }
         let chunks = result.unwrap_or_default();
         let bytes = chunks.iter().map(|chunk| chunk.len()).sum();
         let batches = chunks

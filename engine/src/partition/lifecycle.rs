@@ -14,11 +14,17 @@ use crate::log::{BatchChunks, LogError, LogPhase, LogProgress, ReadId, Recovered
 use crate::rejection::Rejection;
 use crate::report::Report;
 
+/// The interval between a replica's reports of failed reads, which consumers repeat, in milliseconds.
+const READ_REPORT_INTERVAL_MS: u64 = 60_000;
+
 impl Replica {
     /// Handles the progress that concerns only this replica.
     pub(super) fn on_progress(&mut self, progress: LogProgress, cx: &mut Context) {
         if let LogProgress::DurableEnd(end) = progress {
             self.publishes.on_durable(end, cx.now);
+        }
+        if let LogProgress::Read(_, Err(error)) | LogProgress::Found(_, Err(error)) = &progress {
+            self.on_read_error(error, cx);
         }
         match progress {
             LogProgress::DurableEnd(_) if self.is_unreplicated() => self.on_high_watermark(cx),
@@ -86,6 +92,19 @@ impl Replica {
             LogProgress::Recovered(_) | LogProgress::Failed(_) | LogProgress::Removed => {
                 unreachable!("the partition table handles {progress:?}")
             }
+        }
+    }
+
+    /// Counts and reports an error that is a fault of the data or the disk, whoever has started the read.
+    #[cold]
+    fn on_read_error(&mut self, error: &LogError, cx: &mut Context) {
+        if !matches!(error, LogError::Corruption(_) | LogError::Disk { .. }) {
+            return;
+        }
+        cx.counters.store.scrub_errors += 1;
+        if cx.now >= self.next_read_report {
+            self.next_read_report = cx.now.plus_ms(READ_REPORT_INTERVAL_MS);
+            cx.report(Report::ReadFailed(self.store.partition, error.to_string()));
         }
     }
 

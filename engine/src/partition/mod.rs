@@ -131,6 +131,8 @@ pub struct Replica {
     agreement: Option<quiescence::Agreement>,
     /// The time of the last fetch.
     last_read_at: Option<Monotonic>,
+    /// The earliest time at which another failed read is reported.
+    next_read_report: Monotonic,
     /// The latest publish that the replica rejected for its partitioner.
     pub(crate) recent_conflict: Option<crate::metadata::placement::RecentConflict>,
     /// Whether the current role may differ from the one in the metadata.
@@ -247,6 +249,7 @@ impl Replica {
             reporter: Reporter::default(),
             repair: Repair::default(),
             segment_repair: None,
+            next_read_report: Monotonic::default(),
             compaction: Compaction::default(),
             readers: readers::Readers::default(),
             gaps: gaps::Gaps::default(),

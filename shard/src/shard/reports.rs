@@ -40,8 +40,9 @@ fn log_report(report: &Report) {
         Report::CompactionFailed(partition, reason) => {
             tracing::warn!(%partition, %reason, "compaction failed");
         }
-        Report::ScrubFailed(partition, reason) => {
-            tracing::error!(%partition, reason, "the scrubber could not read a segment; a corrupt batch is repaired if another replica has it");
+        Report::ReadFailed(partition, reason) => {
+            tracing::error!(%partition, reason, "failed to read a segment; a corrupt batch is repaired if another replica has it, and \
+             otherwise needs a backup or `log accept-loss --partition` (docs/recovery.md)");
         }
         Report::BatchRepaired(partition, offset) => {
             tracing::warn!(%partition, %offset, "repaired a corrupt batch from another replica");

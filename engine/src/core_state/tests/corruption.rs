@@ -30,6 +30,21 @@ fn is_rebuilt(broker: &Broker) -> bool {
 }
 
 #[test]
+fn corruption_that_a_fetch_finds_is_counted_and_reported_once_a_minute() {
+    let orders = partition(ORDERS, 0);
+    let mut broker = Broker::with(|settings| settings.tail_cache_bytes = 0);
+    broker.publish(orders, 0).unwrap();
+    broker.flip_bit(orders, SEGMENT, 65);
+    let names_file = |report: &&Report| matches!(report, Report::ReadFailed(id, reason) if *id == orders && reason.contains(".log"));
+    for (wait_ms, errors, reports) in [(0, 1, 1), (1_000, 2, 1), (60_000, 3, 2)] {
+        broker.advance_ms(wait_ms);
+        assert_eq!(broker.fetch(orders, 0), Err(Rejection::StorageError));
+        assert_eq!(broker.core.counters().store.scrub_errors, errors);
+        assert_eq!(broker.reports.iter().filter(names_file).count(), reports);
+    }
+}
+
+#[test]
 fn lost_producer_snapshot_is_rebuilt_from_log() {
     let orders = partition(ORDERS, 0);
     type Corrupt = fn(&mut Broker, LogFile);

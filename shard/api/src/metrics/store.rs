@@ -61,7 +61,7 @@ const ENGINE_COUNTERS: [EngineCounter; 10] = [
     ),
     (
         "corelog_scrub_errors",
-        "Reads of the scrubber that found corruption or failed",
+        "Reads of local segments that found corruption or failed, for a client, a peer or the scrubber",
         |counters| counters.scrub_errors,
     ),
 ];
