@@ -39,6 +39,30 @@ fn half_closed_connection_receives_response() {
 }
 
 #[test]
+fn invalid_request_closes_the_connection_after_the_earlier_responses() {
+    let fixture = Fixture::start();
+    let waiting_fetch = FetchRequest {
+        max_wait_ms: 50,
+        min_bytes: 1,
+        topics: vec![FetchTopic {
+            topic: TOPIC.into(),
+            partitions: vec![FetchPartition::default()],
+            ..FetchTopic::default()
+        }],
+        ..FetchRequest::default()
+    };
+    let fetch = corelog_wire::frame::encode_request(7, None, 11, &waiting_fetch).unwrap();
+    let unknown_api = b"\0\0\0\x0a\x27\x0f\0\0\0\0\0\x01\0\0";
+    let mut stream = TcpStream::connect(fixture.broker.kafka_address()).unwrap();
+    stream
+        .write_all(&[&fetch.into_bytes()[..], unknown_api].concat())
+        .unwrap();
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
+    assert_eq!(response.get(4..8), Some(&7_i32.to_be_bytes()[..]));
+}
+
+#[test]
 fn commits_past_the_end_and_malformed_frames_are_counted() {
     let mut fixture = Fixture::start();
     fixture.publish(3);

@@ -180,6 +180,19 @@ impl Disconnect {
         }
     }
 
+    /// Whether a request was malformed, unsupported or too large, while the connection still works.
+    pub const fn is_invalid_request(&self) -> bool {
+        matches!(
+            self,
+            Self::Frame(_)
+                | Self::Header(_)
+                | Self::Body(_)
+                | Self::Limit(_)
+                | Self::UnexpectedApi(_)
+                | Self::TooLarge(_)
+        )
+    }
+
     /// The reason to record in metrics, or `None` if it is not a client error.
     pub fn metric_reason(&self) -> Option<CloseReason> {
         Some(match self {

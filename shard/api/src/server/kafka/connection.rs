@@ -37,7 +37,7 @@ use crate::service::Routing;
 use crate::shard::{FetchWatcher, InFlightGuard, Shard};
 use crate::share::kafka::sessions::ShareSessions;
 
-/// How long pending responses are still sent after a half-close or the start of shutdown.
+/// How long pending responses are still sent after a half-close, an invalid request or the start of shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the responses of a producer are awaited before its connection is closed for a cutover.
@@ -138,8 +138,9 @@ pub(super) async fn serve(
     if matches!(
         reader_close_reason,
         Disconnect::ClientClosed | Disconnect::Stopping
-    ) {
-        // After a half-close or during shutdown, the client may still be waiting for responses.
+    ) || reader_close_reason.is_invalid_request()
+    {
+        // The client may still be waiting for the responses to its earlier requests.
         timeout(DRAIN_TIMEOUT, queue.drained()).await;
     }
     if matches!(
