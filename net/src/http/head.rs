@@ -124,7 +124,13 @@ pub fn is_raw_payload(content_type: Option<&[u8]>) -> bool {
 
 /// Returns the 413 error for a body that exceeds the route's limit. `bytes` is its declared size, or what has arrived of it.
 pub fn body_too_large(bytes: u64, body_bytes_max: usize) -> Problem {
-    Problem::rejected(Rejection::RecordListTooLarge).with_detail(format!(
+    let problem = Problem::rejected(Rejection::RecordListTooLarge);
+    if body_bytes_max == 0 {
+        return problem.with_detail(String::from(
+            "this request takes no body; send it without one",
+        ));
+    }
+    problem.with_detail(format!(
         "request body of at least {bytes} bytes exceeds the limit of {body_bytes_max} bytes; \
          send a smaller request"
     ))

@@ -784,7 +784,13 @@ fn open_directory(
     directory.map_err(|error| {
         let paths = options.settings.data_dirs.iter();
         let path = Vec::from_iter(paths.map(|path| path.to_string_lossy())).join(", ");
-        BrokerError::from_io(&format!("failed to open the data directory {path}"), &error)
+        let mut failure =
+            BrokerError::from_io(&format!("failed to open the data directory {path}"), &error);
+        if error.kind() == io::ErrorKind::PermissionDenied {
+            failure.message +=
+                ". Give the broker's user read and write access to everything in the directory";
+        }
+        failure
     })
 }
 

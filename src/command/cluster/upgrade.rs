@@ -15,6 +15,7 @@ use crate::table::{Table, cell};
 
 /// Arguments of `finalize-upgrade`.
 #[derive(Args, Debug)]
+#[command(mut_arg("yes", |flag| flag.help("Do not ask if retention would begin to wait for a group")))]
 pub struct FinalizeArguments {
     /// Only list the groups for which retention would begin to wait.
     #[arg(long)]
@@ -30,7 +31,10 @@ pub(super) fn finalize(arguments: &FinalizeArguments, output: &Output) -> Result
     let preview = brokers.call(&operations::preview_upgrade())?;
     let holds = describe_holds(&preview);
     if arguments.dry_run {
-        let nothing = || String::from("retention would begin to wait for no group");
+        let nothing = || match preview.next_feature_level {
+            Some(_) => String::from("retention would begin to wait for no group"),
+            None => nothing_to_finalize(preview.feature_level),
+        };
         return output.result(&preview, |_| holds.clone().unwrap_or_else(nothing));
     }
     if let Some(holds) = holds {
@@ -46,11 +50,15 @@ pub(super) fn finalize(arguments: &FinalizeArguments, output: &Output) -> Result
         let previous = finalized.previous_feature_level;
         let level = finalized.feature_level;
         if previous == level {
-            format!("nothing to finalize: the cluster is at feature level {level}")
+            nothing_to_finalize(level)
         } else {
             format!("upgrade finalized: the feature level rose from {previous} to {level}")
         }
     })
+}
+
+fn nothing_to_finalize(level: u32) -> String {
+    format!("nothing to finalize: the cluster is at feature level {level}")
 }
 
 /// `None` if retention would begin to wait for no group.

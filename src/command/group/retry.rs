@@ -44,9 +44,8 @@ pub(super) fn run(arguments: &RetryArguments, output: &Output) -> Result<(), Fai
     let brokers = arguments.target.connection.discover()?;
     let response = brokers.call(&operations::retry_messages(group, &request))?;
     output.result(&response, |response| match response.retried {
-        0 => {
-            "no such message waits for a retry; dead letters need `corelog dlq redrive`".to_owned()
-        }
+        0 => "no matching message waits for a retry; dead letters need `corelog dlq redrive`"
+            .to_owned(),
         count => format!(
             "group {} retries {} now",
             escape(group),

@@ -30,7 +30,9 @@ fn topic_names_follow_kafka_rules() {
         let rejected = create_topic(&mut fixture.kafka, name, &[]);
         let code = ErrorCode::INVALID_TOPIC_EXCEPTION;
         assert_eq!(rejected.error_code, code, "{name}");
-        assert!(rejected.error_message.is_some());
+        let message = rejected.error_message.unwrap();
+        let is_reserved = message.as_str().contains("is reserved");
+        assert_eq!(is_reserved, !invalid.contains(&name), "{message}");
     }
     let duplicate = create_topic(&mut fixture.kafka, "a.b", &[]);
     assert_eq!(duplicate.error_code, ErrorCode::TOPIC_ALREADY_EXISTS);

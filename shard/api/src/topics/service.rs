@@ -148,8 +148,7 @@ impl Topics<'_> {
     /// # Errors
     /// Those of [`Self::create`], and [`Rejection::UnknownTopicOrPartition`] if a creation with other settings was refused.
     pub async fn create_with_defaults(self, name: &str) -> Result<(), DetailedRejection> {
-        self.service
-            .authorize(Action::Topic(TopicAccess::Create, name))?;
+        self.authorize_creation(name)?;
         let shard = &self.service.shard;
         let tenant = self.service.principal().tenant_id;
         let is_refused = || shard.image(|image| image.is_topic_refused(tenant, name));
@@ -167,6 +166,17 @@ impl Topics<'_> {
             ..TopicRequest::default()
         };
         self.create(request).await.map(drop)
+    }
+
+    fn authorize_creation(self, name: &str) -> Result<(), DetailedRejection> {
+        let authorized = (self.service).authorize(Action::Topic(TopicAccess::Create, name));
+        authorized.map_err(|rejection| match rejection {
+            Rejection::InvalidTopic => DetailedRejection::new(
+                rejection,
+                format!("the name {name:.249} is reserved for internal topics; choose another one"),
+            ),
+            _ => rejection.into(),
+        })
     }
 
     /// Keeps a topic from being created with the defaults, after its creation has failed with `rejection`.
@@ -192,8 +202,7 @@ impl Topics<'_> {
 
     /// Creates a topic in the [viewed](Service::viewing) tenant. `request.tenant` is ignored.
     pub async fn create(self, mut request: TopicRequest) -> TopicResult {
-        self.service
-            .authorize(Action::Topic(TopicAccess::Create, &request.name))?;
+        self.authorize_creation(&request.name)?;
         request.tenant = self.service.viewed_tenant().to_owned();
         request.tenant_id = Some(self.service.viewed_tenant_id());
         let resource = format!("topic {}/{}", request.tenant, request.name);

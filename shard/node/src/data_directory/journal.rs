@@ -191,9 +191,10 @@ fn failed(operation: &str, file: FileId, error: io::Error) -> io::Error {
     if super::drives::is_process_limit(&error) {
         return error;
     }
-    let message = format!(
-        "failed to {operation} {file} to replay the journal: {error}. Free disk space, or copy the data directory to a healthy disk"
-    );
+    let mut message = format!("failed to {operation} {file} to replay the journal: {error}");
+    if error.kind() != io::ErrorKind::PermissionDenied {
+        message += ". Free disk space, or copy the data directory to a healthy disk";
+    }
     io::Error::new(error.kind(), message)
 }
 
