@@ -171,6 +171,10 @@ impl Target {
             &acls,
         ];
         let mut state = Vec::from(listings.map(get));
+        // A group's state changes by itself when a worker's session ends.
+        for group in state[1]["groups"].as_array_mut().unwrap() {
+            group["state"].take();
+        }
         let topic = get(&format!("/v1/topics/{}", resources.topic));
         let partitions = topic["partition_states"].as_array().unwrap().iter();
         state.extend(partitions.map(|partition| partition["log_end_offset"].clone()));
