@@ -51,7 +51,10 @@ impl Group {
             .and_then(|mut http| http.request("POST", &path, body.to_string().as_bytes()))
             .and_then(|response| response.json());
         let response = response.unwrap_or_default();
-        assert_ne!(response["retry"], "never", "{path}: {response}");
+        // A lease can expire on a busy machine. `Workers::finish` checks that only such messages are repeated.
+        if response["type"] != "stale_receipt" {
+            assert_ne!(response["retry"], "never", "{path}: {response}");
+        }
         response
     }
 
