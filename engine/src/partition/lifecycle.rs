@@ -1,5 +1,6 @@
 //! The lifecycle of a replica's log: recovery, I/O completions, maintenance, failure and shutdown.
 
+use alloc::collections::btree_map::Entry;
 use alloc::string::ToString;
 
 use super::compaction::send_copy;
@@ -14,7 +15,7 @@ use crate::log::{BatchChunks, LogError, LogPhase, LogProgress, ReadId, Recovered
 use crate::rejection::Rejection;
 use crate::report::Report;
 
-/// The interval between a replica's reports of failed reads, which consumers repeat, in milliseconds.
+/// The interval between reports of a file's failed reads, which consumers repeat, in milliseconds.
 const READ_REPORT_INTERVAL_MS: u64 = 60_000;
 
 impl Replica {
@@ -98,12 +99,17 @@ impl Replica {
     /// Counts and reports an error that is a fault of the data or the disk, whoever has started the read.
     #[cold]
     fn on_read_error(&mut self, error: &LogError, cx: &mut Context) {
-        if !matches!(error, LogError::Corruption(_) | LogError::Disk { .. }) {
-            return;
-        }
+        let file = match error {
+            LogError::Corruption(corruption) => corruption.file.to_string(),
+            LogError::Disk { path, .. } => path.clone(),
+            LogError::Unsupported(_) | LogError::Truncated { .. } | LogError::Oversized { .. } => {
+                return;
+            }
+        };
         cx.counters.store.scrub_errors += 1;
-        if cx.now >= self.next_read_report {
-            self.next_read_report = cx.now.plus_ms(READ_REPORT_INTERVAL_MS);
+        self.next_read_reports.retain(|_, time| *time > cx.now);
+        if let Entry::Vacant(entry) = self.next_read_reports.entry(file) {
+            entry.insert(cx.now.plus_ms(READ_REPORT_INTERVAL_MS));
             cx.report(Report::ReadFailed(self.store.partition, error.to_string()));
         }
     }

@@ -62,6 +62,8 @@ mod tiering;
 mod transactions;
 
 use alloc::boxed::Box;
+use alloc::collections::BTreeMap;
+use alloc::string::String;
 
 use bytes::Bytes;
 use compaction::{Compaction, SegmentRepair};
@@ -131,8 +133,8 @@ pub struct Replica {
     agreement: Option<quiescence::Agreement>,
     /// The time of the last fetch.
     last_read_at: Option<Monotonic>,
-    /// The earliest time at which another failed read is reported.
-    next_read_report: Monotonic,
+    /// The files of which a failed read was reported, and the earliest time of the next report.
+    next_read_reports: BTreeMap<String, Monotonic>,
     /// The latest publish that the replica rejected for its partitioner.
     pub(crate) recent_conflict: Option<crate::metadata::placement::RecentConflict>,
     /// Whether the current role may differ from the one in the metadata.
@@ -249,7 +251,7 @@ impl Replica {
             reporter: Reporter::default(),
             repair: Repair::default(),
             segment_repair: None,
-            next_read_report: Monotonic::default(),
+            next_read_reports: BTreeMap::new(),
             compaction: Compaction::default(),
             readers: readers::Readers::default(),
             gaps: gaps::Gaps::default(),

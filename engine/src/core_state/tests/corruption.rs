@@ -45,6 +45,24 @@ fn corruption_that_a_fetch_finds_is_counted_and_reported_once_a_minute() {
 }
 
 #[test]
+fn each_corrupt_segment_is_reported_within_the_minute() {
+    let orders = partition(ORDERS, 0);
+    let mut broker = Broker::with(|settings| settings.tail_cache_bytes = 0);
+    broker.configure(ORDERS, &[("segment.bytes", "65536")]);
+    let now_ms = broker.now().wall.0 as i64;
+    for _ in 0..3 {
+        broker.append(orders, &[now_ms], 40_000).unwrap();
+    }
+    for offset in 0..2 {
+        let segment = LogFile::Segment(Offset(offset));
+        broker.flip_bit(orders, segment, 100);
+        assert_eq!(broker.fetch(orders, offset), Err(Rejection::StorageError));
+        let names_file = |report: &Report| matches!(report, Report::ReadFailed(_, reason) if reason.contains(&segment.name()));
+        assert!(broker.reports.iter().any(names_file), "{segment:?}");
+    }
+}
+
+#[test]
 fn lost_producer_snapshot_is_rebuilt_from_log() {
     let orders = partition(ORDERS, 0);
     type Corrupt = fn(&mut Broker, LogFile);
