@@ -1197,4 +1197,6 @@ fn cluster_config_changes_defaults_and_the_log_level() {
             .run("cluster finalize-upgrade", "")
             .contains("nothing to finalize")
     );
+    let preview = shell.run("cluster finalize-upgrade --dry-run", "");
+    assert!(preview.contains("the highest that all of its brokers support"));
 }

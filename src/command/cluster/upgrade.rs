@@ -33,7 +33,10 @@ pub(super) fn finalize(arguments: &FinalizeArguments, output: &Output) -> Result
     if arguments.dry_run {
         let nothing = || match preview.next_feature_level {
             Some(_) => String::from("retention would begin to wait for no group"),
-            None => nothing_to_finalize(preview.feature_level),
+            None => format!(
+                "the cluster is at feature level {}, the highest that all of its brokers support",
+                preview.feature_level
+            ),
         };
         return output.result(&preview, |_| holds.clone().unwrap_or_else(nothing));
     }
@@ -50,15 +53,11 @@ pub(super) fn finalize(arguments: &FinalizeArguments, output: &Output) -> Result
         let previous = finalized.previous_feature_level;
         let level = finalized.feature_level;
         if previous == level {
-            nothing_to_finalize(level)
+            format!("nothing to finalize: the cluster is at feature level {level}")
         } else {
             format!("upgrade finalized: the feature level rose from {previous} to {level}")
         }
     })
-}
-
-fn nothing_to_finalize(level: u32) -> String {
-    format!("nothing to finalize: the cluster is at feature level {level}")
 }
 
 /// `None` if retention would begin to wait for no group.
