@@ -27,11 +27,9 @@ pub struct Delivery {
     confirmed: Option<Instant>,
 }
 
-impl Delivery {
-    /// The earliest end of the lease. The clocks of brokers may differ in speed by 1%.
-    fn expiry(&self) -> Instant {
-        self.requested + LEASE.mul_f64(0.99)
-    }
+/// The earliest end of a lease. The clocks of brokers may differ in speed by 1%.
+fn expiry(requested: Instant) -> Instant {
+    requested + LEASE.mul_f64(0.99)
 }
 
 struct Group {
@@ -51,10 +49,18 @@ impl Group {
             .and_then(|mut http| http.request("POST", &path, body.to_string().as_bytes()))
             .and_then(|response| response.json());
         let response = response.unwrap_or_default();
-        // A lease can expire on a busy machine. `Workers::finish` checks that only such messages are repeated.
         if response["type"] != "stale_receipt" {
             assert_ne!(response["retry"], "never", "{path}: {response}");
         }
+        response
+    }
+
+    /// A receipt may be stale only after its lease has ended, as happens on a busy machine.
+    fn settle(&self, broker: usize, verb: &str, body: &Value, requested: Instant) -> Value {
+        let response = self.send(broker, verb, body);
+        let is_stale = response.to_string().contains("stale_receipt");
+        let is_leased = Instant::now() < expiry(requested);
+        assert!(!(is_stale && is_leased), "{verb}: {response}");
         response
     }
 
@@ -89,10 +95,11 @@ impl Group {
             // A receipt is valid on a broker of the other version too.
             if let Some(class) = error {
                 let nack = json!({ "receipts": receipts, "error_class": class });
-                self.send(broker + 1, "nack", &nack);
+                self.settle(broker + 1, "nack", &nack, requested);
                 continue;
             }
-            let response = self.send(broker + 1, "ack", &json!({ "receipts": receipts }));
+            let ack = json!({ "receipts": receipts });
+            let response = self.settle(broker + 1, "ack", &ack, requested);
             let results = response["results"].as_array().into_iter().flatten();
             for (index, result) in indexes.into_iter().zip(results) {
                 if result["status"] == "applied" {
@@ -160,7 +167,7 @@ impl Workers {
             for earlier in earlier.iter() {
                 let is_settled = earlier.confirmed.is_some_and(|time| time < later.requested);
                 // A response that was slower than its own lease can arrive after the next delivery.
-                let is_held = later.received < earlier.expiry().min(later.expiry());
+                let is_held = later.received < expiry(earlier.requested.min(later.requested));
                 assert!(
                     !is_settled && !is_held,
                     "{earlier:?} is repeated by {later:?}"
