@@ -246,6 +246,7 @@ pub enum ClusterChange {
         #[cfg_attr(feature = "openapi", schema(value_type = schema::QualifiedTopicName))]
         topic: String,
         /// The new replication factor, at most the number of zones if the topic is `two-zones`.
+        #[cfg_attr(feature = "openapi", schema(maximum = 255))]
         replication_factor: u8,
     },
 }

@@ -53,6 +53,7 @@ pub struct StoreRestoreRequest {
     pub name: String,
     /// The number of replicas per partition. If absent, the broker's default applies.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(maximum = 255))]
     pub replication_factor: Option<u8>,
     /// Settings that replace those of the original topic.
     #[serde(default, deserialize_with = "settings")]

@@ -45,7 +45,7 @@ pub struct CreateTopicRequest {
     pub partitions: Option<u32>,
     /// The number of replicas of each partition. If absent, the broker chooses it.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(minimum = 1))]
+    #[cfg_attr(feature = "openapi", schema(minimum = 1, maximum = 32767))]
     pub replication_factor: Option<u16>,
     /// Settings by name, as in Kafka's topic configuration.
     #[serde(default, deserialize_with = "settings")]
