@@ -106,7 +106,7 @@ pub use topic_changes::{MirroredPartitions, TopicChange, change_topic};
 pub use topics::{
     TopicDefaults, TopicPlan, TopicRequest, check_segment_settings, create_topic,
     default_replication_factor, delete_topic, ensure_objects_topic, ensure_offsets_topic,
-    ensure_transactions_topic,
+    ensure_transactions_topic, internal_topic_error,
 };
 
 use self::admin::{PendingCommands, not_controller};

@@ -757,9 +757,10 @@ pub(super) fn find_topic(
     })
 }
 
-pub(super) fn internal_topic_error(name: &str) -> DetailedRejection {
+/// The error for creating, changing or deleting a topic with a reserved name.
+pub fn internal_topic_error(name: &str) -> DetailedRejection {
     DetailedRejection::new(
         Rejection::InvalidTopic,
-        format!("topic {name} is reserved for internal use"),
+        format!("topic {name:.249} is reserved for internal use; choose another name"),
     )
 }

@@ -8,7 +8,7 @@ mod stored_keys;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use corelog_engine::controller::{TopicChange, TopicRequest};
+use corelog_engine::controller::{TopicChange, TopicRequest, internal_topic_error};
 use corelog_engine::ids::{PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::topic_name::check_topic_name;
 use corelog_engine::metadata::{Image, MetadataRecord, Topic, TopicTag};
@@ -171,10 +171,7 @@ impl Topics<'_> {
     fn authorize_creation(self, name: &str) -> Result<(), DetailedRejection> {
         let authorized = (self.service).authorize(Action::Topic(TopicAccess::Create, name));
         authorized.map_err(|rejection| match rejection {
-            Rejection::InvalidTopic => DetailedRejection::new(
-                rejection,
-                format!("the name {name:.249} is reserved for internal topics; choose another one"),
-            ),
+            Rejection::InvalidTopic => internal_topic_error(name),
             _ => rejection.into(),
         })
     }
