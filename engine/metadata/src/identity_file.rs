@@ -17,7 +17,7 @@ const VERSION: u32 = 8;
 const LIST_VERSION: u32 = 2;
 
 const FORMAT: Format = Format {
-    name: "the data directory",
+    name: "the identity file",
     magic: b"CORELOGD",
     versions: VERSION..=VERSION,
     body_bytes_max: 4_096,

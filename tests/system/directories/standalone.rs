@@ -545,8 +545,7 @@ fn directory_of_an_earlier_format_is_refused_and_left_unchanged() {
         "log accept-loss --data-dir",
     ] {
         let output = run(arguments);
-        let expected =
-            "the data directory has format version 2, but this build requires at least 8";
+        let expected = "the identity file has format version 2, but this build requires at least 8";
         let is_explained = String::from_utf8_lossy(&output.stderr).contains(expected);
         assert!(!output.status.success() && is_explained, "{output:?}");
     }

@@ -272,7 +272,7 @@ fn other_data_directory_version_is_reported_regardless_of_contents() {
         bytes[8] = version;
         bytes.extend_from_slice(&[1; 100]);
         let error = DecodeError::UnsupportedVersion {
-            context: "the data directory",
+            context: "the identity file",
             version: version.into(),
             supported: 8..=8,
         };
