@@ -14,10 +14,10 @@ Sixteen clients each send one request, and then all wait for their responses. Ev
   http             a publish of JSON messages to a topic with two partitions
 
 Each broker has one core and uses epoll, because valgrind does not follow io_uring. The counts cover all threads and exclude the
-kernel. The cost of idling for as long is subtracted. The load of the machine affects how many requests share a step, and
-thereby the counts.
+kernel. The cost of idling for as long, at the rate of the quietest of three periods, is subtracted. The load of the machine
+affects how many requests share a step, and thereby the counts.
 
-Prints a Markdown table and exits with status 1 if a budget is exceeded. Takes about two minutes, and needs valgrind.
+Prints a Markdown table and exits with status 1 if a budget is exceeded. Takes about five minutes, and needs valgrind.
 """
 
 import argparse
@@ -72,6 +72,7 @@ REQUESTS = CLIENTS * ROUNDS
 SETTLE_S = 2.5
 # An idle broker does the same work every second, so a longer period is extrapolated.
 IDLE_S_MAX = 8
+IDLE_PERIODS = 3
 TOPIC, GROUP = "load", "workers"
 # The caches are fixed, because valgrind would otherwise simulate those of the machine.
 CACHES = ["--cache-sim=yes", "--I1=32768,8,64", "--D1=32768,8,64", "--LL=524288,8,64"]
@@ -314,6 +315,13 @@ def warm_up(cluster: Cluster, send: Round, number: int) -> bool:
     return True
 
 
+def idle_period(brokers: list[Broker], seconds: float) -> list[Dump]:
+    for broker in brokers:
+        broker.zero()
+    time.sleep(seconds)
+    return [broker.dump() for broker in brokers]
+
+
 def measure(cluster: Cluster, send: Round) -> Iterator[tuple[Broker, Dump, Dump]]:
     """Yields the busy and the idle profile of each measured broker."""
     brokers = [broker for broker in cluster.brokers if broker.is_measured]
@@ -331,15 +339,18 @@ def measure(cluster: Cluster, send: Round) -> Iterator[tuple[Broker, Dump, Dump]
     if not cluster.is_in_place():
         sys.exit("a leader has moved or a follower has fallen behind; repeat the run on a less busy machine")
     time.sleep(SETTLE_S)
-    for broker in brokers:
-        broker.zero()
-    time.sleep(min(busy[0].seconds, IDLE_S_MAX))
-    yield from zip(brokers, busy, [broker.dump() for broker in brokers], strict=True)
+    # Work that happens only once can fall into an idle period. Extrapolated, it would be subtracted several times.
+    periods = [idle_period(brokers, min(busy[0].seconds, IDLE_S_MAX)) for _ in range(IDLE_PERIODS)]
+    quietest = [min(dumps, key=lambda dump: dump.cost().instructions / dump.seconds) for dumps in zip(*periods, strict=True)]
+    yield from zip(brokers, busy, quietest, strict=True)
 
 
 def request_cost(busy: Dump, idle: Dump) -> Cost:
     scale = busy.seconds / idle.seconds
-    return Cost(*((total - scale * base) / REQUESTS for total, base in zip(busy.cost(), idle.cost(), strict=True)))
+    cost = Cost(*((total - scale * base) / REQUESTS for total, base in zip(busy.cost(), idle.cost(), strict=True)))
+    if min(cost) <= 0:
+        sys.exit(f"the idle broker did more work than the busy one, which gives {cost}; repeat the run on a less busy machine")
+    return cost
 
 
 def print_row(name: str, role: str, cost: Cost) -> None:
