@@ -56,8 +56,9 @@ def handler(terminal, source):
     """Runs the tour's handler, and yields the file with its output."""
     Path(terminal.name, "tour.py").write_text(source)
     log = Path("handler.log")
-    with log.open("w") as file:
-        process = subprocess.Popen([sys.executable, "-u", "tour.py"], stdout=file, stderr=file, **terminal.options)
+    # In one file, another thread's line about a request could split a line of the output.
+    with log.open("w") as file, open("requests.log", "w") as requests:
+        process = subprocess.Popen([sys.executable, "-u", "tour.py"], stdout=file, stderr=requests, **terminal.options)
     wait_for("the handler listens", lambda: socket.create_connection(("127.0.0.1", 8000)).close() or True)
     yield log
     process.kill()
