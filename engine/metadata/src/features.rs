@@ -35,6 +35,9 @@ impl FeatureLevel {
     /// The level of version 0.2.0. It adds old passwords, and user names such as URIs and distinguished names.
     pub const V0_2_USERS: Self = Self(5);
 
+    /// The level of version 0.3.0. `docs/formats.md` lists what it adds.
+    pub const V0_3: Self = Self(7);
+
     /// Stands for the level of a later version in tests of upgrades. It adds only the topic [`TEST_LEVEL_TOPIC`].
     pub const TEST: Self = Self(FeatureRange::SUPPORTED.max.0 + 1);
 }
@@ -66,7 +69,7 @@ impl FeatureRange {
     /// The range of this build.
     pub const SUPPORTED: Self = Self {
         min: FeatureLevel::INITIAL,
-        max: FeatureLevel::V0_2_USERS,
+        max: FeatureLevel::V0_3,
     };
 
     /// The levels that this build can decode. A broker announces them only if a test lets it act as a later version.
