@@ -3,6 +3,7 @@
 mod delivery;
 mod describe;
 mod retry;
+mod settings;
 mod subscriptions;
 
 use clap::{Args, Subcommand};
@@ -50,7 +51,7 @@ pub enum GroupCommand {
     SkipMatching(delivery::SkipMatchingArguments),
     /// Show or change the settings of a group.
     #[command(visible_alias = "alter")]
-    Settings(delivery::SettingsArguments),
+    Settings(settings::SettingsArguments),
 }
 
 /// Arguments of `reset`.
@@ -119,13 +120,13 @@ pub fn run(command: &GroupCommand, output: &Output) -> Result<(), Failure> {
         GroupCommand::Describe(arguments) => describe::run(arguments, output),
         GroupCommand::Reset(arguments) => reset(arguments, output),
         GroupCommand::Delete(arguments) => delete(arguments, output),
-        GroupCommand::Pause(arguments) => delivery::set_paused(arguments, true, output),
-        GroupCommand::Resume(arguments) => delivery::set_paused(arguments, false, output),
+        GroupCommand::Pause(arguments) => settings::set_paused(arguments, true, output),
+        GroupCommand::Resume(arguments) => settings::set_paused(arguments, false, output),
         GroupCommand::SkipMatching(arguments) => delivery::skip_matching(arguments, output),
         GroupCommand::Paused(arguments) => delivery::paused(arguments, output),
         GroupCommand::Retry(arguments) => retry::run(arguments, output),
         GroupCommand::Skip(arguments) => delivery::skip(arguments, output),
-        GroupCommand::Settings(arguments) => delivery::settings(arguments, output),
+        GroupCommand::Settings(arguments) => settings::settings(arguments, output),
     }
 }
 
