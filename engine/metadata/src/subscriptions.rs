@@ -131,7 +131,18 @@ impl Image {
         let source = self.topic(subscription.source)?;
         let tenant = self.registry.tenant_named(&source.tenant)?;
         let config = self.group_config(tenant.id, &subscription.group);
-        let topic = &source.settings;
+        self.retry_policy_under(retry_topic, &source.settings, config)
+    }
+
+    /// Like [`Self::retry_policy`], if the source had the settings `topic`, and the group had `config`.
+    pub fn retry_policy_under(
+        &self,
+        retry_topic: TopicId,
+        topic: &TopicSettings,
+        config: &GroupConfig,
+    ) -> Option<RetryPolicy> {
+        let subscription = self.subscription(retry_topic)?;
+        let source = self.topic(subscription.source)?;
         let attempts_max = config
             .retry_max_attempts()
             .or(config.delivery_count_limit());
