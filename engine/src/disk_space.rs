@@ -11,7 +11,8 @@ use alloc::collections::VecDeque;
 
 use minicbor::{Decode, Encode};
 
-use crate::disk::DiskLevel;
+use crate::disk::{DiskLevel, DriveIndex};
+use crate::ids::BrokerId;
 use crate::quota::DiskPressure;
 use crate::time::Monotonic;
 
@@ -158,6 +159,14 @@ impl SpaceReport {
         }
     }
 
+    /// The free bytes of a full volume. Zero unless it is full.
+    pub fn reserve_bytes(&self) -> u64 {
+        match self.level {
+            DiskLevel::Full => self.free_bytes,
+            DiskLevel::Normal | DiskLevel::Low => 0,
+        }
+    }
+
     /// Whether the volume is low, or as close to that as the low threshold is to the full one.
     pub fn is_nearly_low(&self) -> bool {
         let DiskThresholds {
@@ -190,6 +199,17 @@ impl SpaceReport {
         self.full_in_ms.is_some_and(|ms| ms < FILLS_SOON_S * 1_000)
             && self.headroom_bytes() / FILLS_SOON_S < self.write_bytes_per_s
     }
+}
+
+/// A drive for which [`SpaceReport::is_nearly_low`] holds.
+#[derive(Clone, Copy, Debug)]
+pub struct NearlyLowDrive {
+    /// Its broker.
+    pub broker: BrokerId,
+    /// Its index there.
+    pub drive: DriveIndex,
+    /// See [`SpaceReport::spare_bytes`].
+    pub spare_bytes: u64,
 }
 
 /// Follows the free space and the write rate of one volume.

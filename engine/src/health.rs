@@ -21,7 +21,7 @@ use minicbor::{Decode, Encode};
 
 use crate::cluster_clock::ClockStatus;
 use crate::disk::DiskLevel;
-use crate::disk_space::SpaceReport;
+use crate::disk_space::{NearlyLowDrive, SpaceReport};
 use crate::drive::{DRIVES_MAX, DriveIndex, DriveState};
 use crate::encoding::bounded;
 use crate::ids::{BrokerId, DriveId, LeaderEpoch, LogId, PartitionId};
@@ -531,12 +531,17 @@ pub struct ClusterView {
 
 impl ClusterView {
     /// The drives for which [`SpaceReport::is_nearly_low`] holds.
-    pub fn nearly_low_drives(&self) -> impl Iterator<Item = (BrokerId, DriveIndex)> {
-        self.drives.iter().flat_map(|(broker, drives)| {
+    pub fn nearly_low_drives(&self) -> impl Iterator<Item = NearlyLowDrive> {
+        self.drives.iter().flat_map(|(&broker, drives)| {
             let indexed = DriveIndex::all(drives.len()).zip(drives);
-            let short =
-                indexed.filter(|(_, drive)| drive.space.is_some_and(|space| space.is_nearly_low()));
-            short.map(|(index, _)| (*broker, index))
+            indexed.filter_map(move |(drive, health)| {
+                let space = health.space.filter(SpaceReport::is_nearly_low)?;
+                Some(NearlyLowDrive {
+                    broker,
+                    drive,
+                    spare_bytes: space.spare_bytes(),
+                })
+            })
         })
     }
 

@@ -12,6 +12,8 @@ pub struct ShareSettings {
     pub chunk_bytes: usize,
     /// Lanes do not grow beyond this many bytes while no worker fetches, no message is delayed, and all dead letters have expired.
     pub abandoned_lane_bytes_max: u64,
+    /// While a drive is nearly low, the copies of a partition may grow by at least this many bytes, and so may its dead letters.
+    pub set_aside_bytes_min: u64,
     /// This many different messages must fail, in one partition or in several, with hardly any success, before retries slow down.
     pub outage_failures: usize,
     /// During an outage, untried messages are delivered freely until this many have been stored without a success.
@@ -67,6 +69,7 @@ impl Default for ShareSettings {
             window_messages_max: 1 << 17,
             chunk_bytes: 64 << 10,
             abandoned_lane_bytes_max: 1 << 30,
+            set_aside_bytes_min: 1 << 20,
             outage_failures: 20,
             outage_messages_max: 10_000,
             ready_messages: 256,

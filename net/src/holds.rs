@@ -1,4 +1,4 @@
-//! Says what keeps the expired segments of a topic, and how to release them.
+//! Says which group holds the data of a topic, and how to release it.
 
 use corelog_engine::partition::hold::Obstacle;
 use corelog_engine::shell::ShellCommand;
@@ -15,6 +15,14 @@ pub fn release_command(group: &str, tenant: Option<&str>) -> String {
     }
 }
 
+/// What lets a topic accept publishes again when `group` has set aside too much.
+pub fn set_aside_remedy(group: &str, tenant: Option<&str>) -> String {
+    format!(
+        "fix its workers and run `corelog group retry` or `corelog dlq redrive`, or give up its messages with {}",
+        release_command(group, tenant)
+    )
+}
+
 /// The message of a publish to the topic `refusing` that `obstacle` has caused to be refused.
 pub fn explain_refusal(obstacle: &Obstacle, refusing: &str) -> String {
     let cause = match obstacle {
@@ -28,6 +36,10 @@ pub fn explain_refusal(obstacle: &Obstacle, refusing: &str) -> String {
                 .operand(group)
                 .option("topic", topic)
                 .option("dead-letter-topic", refusing)
+        ),
+        Obstacle::SetAside(group) => format!(
+            "the retries, waiting messages or dead letters of group {group} keep growing; {}",
+            set_aside_remedy(group, None)
         ),
         Obstacle::Unreadable => String::from(
             "retention cannot read the position of a group; check `corelog cluster health`",

@@ -38,6 +38,8 @@ pub struct DriveStatus {
     pub level: DiskLevel,
     /// The free bytes above the threshold of [`DiskLevel::Low`].
     pub spare_bytes: u64,
+    /// The free bytes while it is [`DiskLevel::Full`], and otherwise 0.
+    pub reserve_bytes: u64,
     /// The size of its file system, or 0 before the first measurement.
     pub capacity_bytes: u64,
     /// The part of that size that is in use.
@@ -49,6 +51,13 @@ pub struct DriveStatus {
 }
 
 impl DriveStatus {
+    /// Whether it is full, and has only the space that the broker needs to start, to settle messages and to delete data. That is
+    /// at most half of the default reserve.
+    pub fn is_exhausted(&self) -> bool {
+        let essential_bytes = (self.capacity_bytes / 40).min(256 << 20);
+        self.level == DiskLevel::Full && self.reserve_bytes <= essential_bytes
+    }
+
     /// Whether replicas may move to the drive.
     pub fn accepts_replicas(&self) -> bool {
         self.state == DriveState::Online && !self.is_draining && self.level == DiskLevel::Normal

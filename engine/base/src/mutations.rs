@@ -1,8 +1,8 @@
 //! Mutation testing of the protocol's safety rules (marked * in `docs/replication.md`). Breaking
 //! one loses acknowledged data or exposes uncommitted records. Replica rules are listed first, then
 //! controller rules, and then the rules behind the invariants of `corelog_engine::share`, `corelog_engine::tier`, `corelog_engine::objects`,
-//! `corelog_engine::transaction`, `corelog_engine::partition::compaction`, the journal of `corelog_engine::log`, `corelog_engine::metadata::slots`
-//! and `corelog_engine::cluster_clock`.
+//! `corelog_engine::transaction`, `corelog_engine::partition::compaction`, the journal of `corelog_engine::log`, `corelog_engine::metadata::slots`,
+//! `corelog_engine::cluster_clock` and `corelog_engine::partition::hold`.
 //!
 //! The code that enforces a rule checks [`holds`], which is always true in normal builds. The
 //! `broken-rules` feature can disable one rule, to verify that the simulator detects the violation.
@@ -292,11 +292,17 @@ pub enum Rule {
     MovedKeyNotRedriven,
     /// A broker uses the time of a majority. If broken, it uses its own clock.
     MajorityTime,
+    /// Retention waits for the groups of a topic that says so. If broken, it deletes every expired segment.
+    RetentionWaits,
+    /// An abandoned group gives way only while space is short. If broken, it always does.
+    GivesWayOnlyWhenShort,
+    /// What a group sets aside stops growing while a drive is nearly low. If broken, it fills the drive.
+    SetAsideBounded,
 }
 
 impl Rule {
     /// All rules.
-    pub const ALL: [Self; 128] = [
+    pub const ALL: [Self; 131] = [
         Self::DurablePromise,
         Self::KeptPromise,
         Self::RecordedPromise,
@@ -425,6 +431,9 @@ impl Rule {
         Self::VersionedCutover,
         Self::MovedKeyNotRedriven,
         Self::MajorityTime,
+        Self::RetentionWaits,
+        Self::GivesWayOnlyWhenShort,
+        Self::SetAsideBounded,
     ];
 
     /// Whether the rule belongs to the replication protocol.

@@ -493,7 +493,7 @@ impl Subsystems {
             }
             Request::Query(partition, query) => {
                 let leader = partitions.readable_leader(partition, None, env)?;
-                return Ok(Some(Response::Query(query.evaluate(leader, cx.now))));
+                return Ok(Some(Response::Query(query.evaluate(leader, env))));
             }
             Request::DescribeReplicas(partition) => {
                 let replica = partitions.resolve(partition, env)?;

@@ -57,6 +57,7 @@ impl Call for ShareCall {
             Self::Publish(publish) => Request::Publish(publish),
             Self::DescribePartition => Request::DescribePartition(target),
             Self::FindVoids(end) => Request::Query(target, Query::FindVoids(end)),
+            Self::RefusePublishes(holder) => Request::Query(target, Query::RefusePublishes(holder)),
             Self::Share(action) => Request::Share(target, action),
         }
     }
@@ -67,6 +68,7 @@ impl Call for ShareCall {
             Response::Published(_) => share::CallResponse::Published,
             Response::Partition(description) => share::CallResponse::Partition(description),
             Response::Query(QueryResponse::FindVoids(voids)) => share::CallResponse::Voids(voids),
+            Response::Query(QueryResponse::RefusePublishes(())) => share::CallResponse::Refusing,
             Response::Share(response) => share::CallResponse::Share(response),
             _ => return None,
         })

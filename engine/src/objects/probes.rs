@@ -296,7 +296,7 @@ mod tests {
             settings: &Default::default(),
             config: &crate::metadata::Config::default(),
             counters: &mut Default::default(),
-            is_congested: false,
+            has_backlog: false,
             snapshots: &mut Default::default(),
             outputs: &mut crate::state_log::Outputs::new(),
         };

@@ -6,8 +6,10 @@
 //! Invariants:
 //! 1. In a topic that waits, a segment is deleted for its age only below the offset of a recent verdict.
 //! 2. Neither `retention.bytes`, nor DeleteRecords, nor the deletion of an uploaded segment from the local log waits.
-//! 3. Publishes are refused only while a verdict has found an obstacle and a drive of the partition is nearly low on space.
+//! 3. Publishes are refused only while a verdict has found an obstacle and a drive of the partition is nearly low on space, or
+//!    for a few seconds after a retry log has asked for that, because its copies or dead letters fill a drive.
 
+use alloc::boxed::Box;
 use alloc::string::String;
 
 use minicbor::{Decode, Encode};
@@ -15,9 +17,10 @@ use minicbor::{Decode, Encode};
 use super::store::Store;
 use super::{PartitionEvent, Replica, Role};
 use crate::context::{Context, Environment};
-use crate::ids::Offset;
+use crate::ids::{Offset, TopicId};
 use crate::limits::RetentionLimits;
 use crate::log::{LogPhase, RetentionBounds};
+use crate::mutations::{Rule, holds};
 use crate::time::Monotonic;
 
 /// How long a verdict releases segments, in milliseconds. A reset can move a group back at any time.
@@ -26,13 +29,16 @@ const RELEASE_MS: u64 = 5_000;
 /// How long nothing expires after a new subscription has asked for its start, in milliseconds.
 const SUBSCRIBING_MS: u64 = 10_000;
 
+/// How long publishes are refused after a retry log has asked for that, in milliseconds. It asks again every second.
+const REFUSAL_MS: u64 = 4_000;
+
 /// The pause after a survey that has ended at the same obstacle as the last, in milliseconds. It doubles each time, unless space is short.
 const SURVEY_PAUSE_MS: core::ops::RangeInclusive<u64> = 1_000..=30_000;
 
 /// The interval at which held segments of the remote tier are measured again, in milliseconds.
 const REMOTE_MEASUREMENT_MS: u64 = 60_000;
 
-/// What keeps a partition's expired segments.
+/// Why a partition keeps expired segments, or refuses publishes.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 pub enum Obstacle {
     /// This group has not finished their messages.
@@ -51,6 +57,16 @@ pub enum Obstacle {
     /// The position of some group cannot be read.
     #[n(2)]
     Unreadable,
+    /// The retries, waiting messages or dead letters of this group keep growing. It needs feature level 7.
+    #[n(3)]
+    SetAside(#[n(0)] String),
+}
+
+/// The latest request of a retry log to refuse publishes.
+#[derive(Debug)]
+pub(super) struct Refusal {
+    retry_topic: TopicId,
+    until: Monotonic,
 }
 
 /// The result of a survey.
@@ -138,7 +154,7 @@ impl Store {
 
     /// The offset up to which records may be deleted for their age (invariant 1).
     pub(crate) fn expirable_end(&self, env: &Environment) -> Offset {
-        if !self.waits_for_groups(env) {
+        if !self.waits_for_groups(env) || !holds(Rule::RetentionWaits) {
             return Offset(u64::MAX);
         }
         if env.now.monotonic < self.expires_from {
@@ -173,13 +189,30 @@ impl Store {
 
     /// Whether publishes are refused (invariant 3).
     #[inline]
-    pub(super) fn refuses_publishes(&self) -> bool {
+    pub(super) fn refuses_publishes(&self, now: Monotonic) -> bool {
         let hold = self.hold.as_ref();
         hold.is_some_and(|hold| hold.is_short_of_space && hold.obstacle().is_some())
+            || self.refusal(now).is_some()
     }
 
-    pub(super) fn obstacle(&self) -> Option<&Obstacle> {
-        self.hold.as_ref()?.obstacle()
+    pub(super) fn refuse_publishes(&mut self, retry_topic: TopicId, now: Monotonic) {
+        let until = now.plus_ms(REFUSAL_MS);
+        self.refusal = Some(Box::new(Refusal { retry_topic, until }));
+    }
+
+    #[inline]
+    fn refusal(&self, now: Monotonic) -> Option<&Refusal> {
+        let refusal = self.refusal.as_deref();
+        refusal.filter(|refusal| now < refusal.until)
+    }
+
+    /// A group that has stopped for its failures soon holds expired segments too, but only the former says what to do.
+    pub(super) fn obstacle(&self, env: &Environment) -> Option<Obstacle> {
+        let refusal = self.refusal(env.now.monotonic);
+        match refusal.and_then(|refusal| env.image.subscription(refusal.retry_topic)) {
+            Some(subscription) => Some(Obstacle::SetAside(subscription.group.clone())),
+            None => self.hold.as_ref()?.obstacle().cloned(),
+        }
     }
 
     pub(super) fn describe_held(&self) -> Option<HeldData> {
@@ -223,19 +256,10 @@ impl Store {
         (is_expired && attempt.expired.end > start).then_some(attempt.expired)
     }
 
-    /// Whether held segments could take a drive to [`DiskLevel::Low`](crate::disk::DiskLevel). The leader does not know which
-    /// drive has the replica of another broker.
+    /// Whether held segments could take a drive to [`DiskLevel::Low`](crate::disk::DiskLevel).
     fn is_short_of_space(&self, env: &Environment) -> bool {
         let is_on_drives = !self.tiering().is_enabled || env.settings.store.is_on_drive;
-        let replicas = &self.metadata(env).replicas;
-        let has_replica = |&(broker, drive): &_| {
-            if broker == env.settings.broker {
-                drive == self.drive
-            } else {
-                replicas.iter().any(|replica| replica.broker == broker)
-            }
-        };
-        is_on_drives && env.nearly_low_drives.iter().any(has_replica)
+        is_on_drives && env.spare_bytes_of(self.partition, self.drive).is_some()
     }
 }
 
@@ -287,7 +311,7 @@ impl Replica {
         Some(SurveyPlan {
             expired_end: hold.expired.end,
             dead_letters_from: self.producers().has_outboxes().then_some(from),
-            is_short_of_space: hold.is_short_of_space,
+            is_short_of_space: hold.is_short_of_space || !holds(Rule::GivesWayOnlyWhenShort),
         })
     }
 

@@ -8,13 +8,13 @@ use super::Replica;
 use super::hold::Obstacle;
 use super::mirror::MirrorPosition;
 use super::readers::RecentStarts;
-use crate::ids::Offset;
+use crate::context::Environment;
+use crate::ids::{Offset, TopicId};
 use crate::load::HotKey;
 use crate::metadata::placement::RecentConflict;
 use crate::producer::{ActiveProducer, OpenTransaction, RecentMessage, Voids};
 use crate::request_table::{RetrySafety, Rules, requests};
 use crate::tenant::TopicAccess;
-use crate::time::Monotonic;
 
 requests! {
     /// A query of one partition.
@@ -79,7 +79,7 @@ requests! {
         retry: RetrySafety::ReadOnly,
     }
 
-    /// What keeps the partition's expired segments, for the error of a refused publish.
+    /// The group whose data the partition holds, for the error of a refused publish.
     #[n(8)]
     DescribeObstacle -> Option<Obstacle> {
         access: TopicAccess::Write,
@@ -99,6 +99,14 @@ requests! {
         access: TopicAccess::Describe,
         retry: RetrySafety::ReadOnly,
     }
+
+    /// Refuses publishes for a few seconds, because the group of this retry topic sets aside more than the drives can take. It needs
+    /// feature level 7.
+    #[n(13)]
+    RefusePublishes(#[n(0)] holder: TopicId) -> () {
+        access: TopicAccess::AlterConfigs,
+        retry: RetrySafety::ReadOnly,
+    }
 }
 
 /// The response to [`Query::ListRecentMessages`].
@@ -113,7 +121,8 @@ pub struct RecentMessageList {
 }
 
 impl Query {
-    pub(crate) fn evaluate(self, leader: &mut Replica, now: Monotonic) -> QueryResponse {
+    pub(crate) fn evaluate(self, leader: &mut Replica, env: &Environment) -> QueryResponse {
+        let now = env.now.monotonic;
         match self {
             Self::DescribeProducers => {
                 QueryResponse::DescribeProducers(leader.producers().active().collect())
@@ -135,8 +144,10 @@ impl Query {
             Self::FindAppendedBefore(time_ms) => {
                 QueryResponse::FindAppendedBefore(leader.log().appended_before(time_ms))
             }
-            Self::DescribeObstacle => {
-                QueryResponse::DescribeObstacle(leader.store.obstacle().cloned())
+            Self::DescribeObstacle => QueryResponse::DescribeObstacle(leader.store.obstacle(env)),
+            Self::RefusePublishes(holder) => {
+                leader.store.refuse_publishes(holder, now);
+                QueryResponse::RefusePublishes(())
             }
             Self::PauseExpiry => QueryResponse::PauseExpiry(leader.pause_expiry(now)),
             Self::FindVoids(end) => {

@@ -54,7 +54,7 @@ impl Replica {
         // A group must be able to set a message aside, or it could not finish the messages that it holds.
         let is_dead_letter =
             || (publish.batches.start()).is_some_and(|start| start.producer.id.is_outbox());
-        if self.store.refuses_publishes() && !is_dead_letter() {
+        if self.store.refuses_publishes(env.now.monotonic) && !is_dead_letter() {
             return Err(Rejection::RetentionHeld);
         }
         if (self.role.leader()).is_some_and(|leader| leader.lacks_quorum_with_space(env)) {

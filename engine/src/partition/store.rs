@@ -104,6 +104,7 @@ pub(crate) struct Store {
     pub(super) hold: Option<Box<super::hold::Hold>>,
     /// Until then, retention that waits for groups deletes nothing.
     pub(super) expires_from: Monotonic,
+    pub(super) refusal: Option<Box<super::hold::Refusal>>,
     /// When the local log start offset last advanced.
     pub(super) start_changed_at: Monotonic,
     pub(crate) meter: LoadMeter,
@@ -135,6 +136,7 @@ impl Store {
             tiering: None,
             proposed_start: Default::default(),
             hold: None,
+            refusal: None,
             expires_from: Monotonic::default(),
             start_changed_at: Monotonic::default(),
             meter: LoadMeter::default(),

@@ -6,7 +6,8 @@ use alloc::vec::Vec;
 use bytes::Bytes;
 
 use super::{RetryPolicy, ShareAction, ShareResponse, Subscription, WorkerId};
-use crate::ids::{Offset, PartitionId, PartitionIndex};
+use crate::disk::DiskLevel;
+use crate::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use crate::metadata::{Image, Topic};
 use crate::partition::operation::{
     Fetch, FetchPartition, FetchedPartition, PartitionDescription, Publish,
@@ -38,11 +39,10 @@ pub struct ShareContext<'a> {
     pub content_bytes_max: usize,
     /// Whether the retry logs of this core have used the space that the tenant's quota of stored bytes leaves them.
     pub is_over_quota: bool,
-    /// Whether the disk is low or full. Lanes then leave the remaining space to publishes.
-    pub is_disk_low: bool,
-    /// Whether the disk is full or many appends are uncommitted. Writes that can wait, such as copies
-    /// of delayed messages and redrives, must then wait.
-    pub is_congested: bool,
+    /// The free space for the retry log and its dead letters.
+    pub space: Space,
+    /// Whether many appends are uncommitted.
+    pub has_backlog: bool,
     /// Whether this call may claim its worker for a suspect.
     pub may_claim: bool,
     /// Whether this call may start to read ahead. The logs of a core take turns when their buffers fill its memory.
@@ -53,7 +53,33 @@ pub struct ShareContext<'a> {
     pub effects: &'a mut Vec<ShareEffect>,
 }
 
+/// The free space of the drives to which a share partition writes.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Space {
+    /// The level of the leader's own drive.
+    pub level: DiskLevel,
+    /// The free bytes of that drive while it is full.
+    pub reserve_bytes: u64,
+    /// Whether so little of that reserve is left that it is kept for settlements and deletions.
+    pub is_exhausted: bool,
+    /// If a drive of the retry log is nearly low, the bytes that it has left above the low threshold.
+    pub log_spare_bytes: Option<u64>,
+    /// The same for the drives of the dead-letter topic.
+    pub dead_letter_spare_bytes: Option<u64>,
+}
+
 impl<'a> ShareContext<'a> {
+    /// Whether the writes that can wait, such as copies of messages and redrives, must wait.
+    pub(super) fn is_congested(&self) -> bool {
+        self.has_backlog || self.space.is_exhausted
+    }
+
+    /// Whether `bytes` may be written again in order to truncate the retry log. On a full drive, they must leave room for settlements.
+    pub(super) fn may_reclaim(&self, bytes: u64) -> bool {
+        let space = &self.space;
+        !self.has_backlog && (space.level != DiskLevel::Full || bytes < space.reserve_bytes / 2)
+    }
+
     /// The partition whose messages the retry log delivers.
     pub(super) fn source(&self) -> PartitionId {
         let topic = self.subscription.source;
@@ -107,6 +133,8 @@ pub enum ShareCall {
     DescribePartition,
     /// Asks the source for its offsets without a message below this one.
     FindVoids(Offset),
+    /// Makes the source refuse publishes for a few seconds, on behalf of this retry topic.
+    RefusePublishes(TopicId),
     /// An operation on another retry log of the group.
     Share(ShareAction),
 }
@@ -145,6 +173,8 @@ pub enum CallResponse {
     Partition(PartitionDescription),
     /// Response to [`ShareCall::FindVoids`].
     Voids(Voids),
+    /// Response to [`ShareCall::RefusePublishes`].
+    Refusing,
     /// Response to [`ShareCall::Share`].
     Share(Box<ShareResponse>),
 }

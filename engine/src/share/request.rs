@@ -549,6 +549,9 @@ pub struct ShareStatus {
     /// What each known worker holds. Only [`super::DescribeShare`] reports it.
     #[n(26)]
     pub holdings: Option<BTreeMap<WorkerId, Holding>>,
+    /// Whether the source partition refuses publishes, because the copies or the dead letters fill a drive.
+    #[cbor(n(27), skip_if = "crate::encoding::is_false")]
+    pub refuses_publishes: bool,
 }
 
 /// Sums of the fields of the same names in [`RedriveProgress`].
@@ -609,6 +612,9 @@ pub enum Stall {
     /// `corelog.order` has changed, and the partition finishes what it has begun under the previous order.
     #[n(9)]
     OrderChange,
+    /// A drive is nearly low, and the group sets aside far more messages than it finishes. It needs feature level 7.
+    #[n(10)]
+    DiskSpace,
 }
 
 /// Message counts that are stored in the retry log, and so survive a failover.
@@ -758,7 +764,7 @@ impl ShareStatus {
 
 impl Stall {
     /// Every reason.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::Paused,
         Self::FailedMessage,
         Self::StateLimit,
@@ -769,6 +775,7 @@ impl Stall {
         Self::Gap,
         Self::Outage,
         Self::OrderChange,
+        Self::DiskSpace,
     ];
 
     /// The name in the HTTP API and in metrics.
@@ -784,6 +791,7 @@ impl Stall {
             Self::Gap => "gap",
             Self::Outage => "outage",
             Self::OrderChange => "order_change",
+            Self::DiskSpace => "disk_space",
         }
     }
 }

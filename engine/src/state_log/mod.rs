@@ -162,8 +162,8 @@ pub(crate) struct StateContext<'a, M: StateMachine> {
     pub image: &'a Image,
     pub settings: &'a StoreSettings,
     pub config: &'a Config,
-    /// Whether the disk is full or many appends are uncommitted.
-    pub is_congested: bool,
+    /// Whether many appends are uncommitted.
+    pub has_backlog: bool,
     pub counters: &'a mut Counters,
     pub snapshots: &'a mut Snapshots,
     pub outputs: &'a mut Outputs<M>,

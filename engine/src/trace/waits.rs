@@ -97,6 +97,7 @@ impl Wait {
             | Stall::OrderChange => Some(Self::Stall(stall)),
             Stall::FailedMessage
             | Stall::StateLimit
+            | Stall::DiskSpace
             | Stall::DeadLetterTopic
             | Stall::Unreadable
             | Stall::Draining => None,
@@ -137,6 +138,9 @@ impl Wait {
                 "an added partition waits for the messages from before the topic grew"
             }
             Self::Stall(Stall::Gap) => "the topic has removed earlier messages of the partition",
+            Self::Stall(Stall::DiskSpace) => {
+                "disk space is running out, and the group's retries, waiting messages or dead letters keep growing"
+            }
             Self::Stall(Stall::Outage) => "many messages keep failing",
             Self::Stall(Stall::OrderChange) => {
                 "a partition still has paused, held or stored messages of the previous corelog.order"
@@ -157,6 +161,9 @@ impl Wait {
             Self::Stall(Stall::Paused) => "run `corelog group resume`",
             Self::Stall(Stall::StateLimit) => {
                 "resume paused keys, or raise share_bytes_per_core or the quota stored_bytes"
+            }
+            Self::Stall(Stall::DiskSpace) => {
+                "fix the workers and run `corelog group retry` or `corelog dlq redrive`, give up dead letters with `corelog dlq discard`, or free disk space"
             }
             Self::Stall(Stall::DeadLetterRate) => "fix the workers; delivery resumes automatically",
             Self::Stall(Stall::DeadLetterTopic) => {

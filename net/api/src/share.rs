@@ -33,6 +33,7 @@ pub enum Stall {
     Gap,
     Outage,
     OrderChange,
+    DiskSpace,
 }
 
 /// The body of `messages:ack`.

@@ -13,7 +13,7 @@ use corelog_engine::trace::Wait;
 use super::HttpResponse;
 use super::backlog::Backlog;
 use super::cluster_health::ClusterHealth;
-use crate::holds::release_command;
+use crate::holds::{release_command, set_aside_remedy};
 use crate::text::counted;
 
 /// A younger lag is normal, because a Kafka consumer commits only every few seconds. In milliseconds.
@@ -62,6 +62,8 @@ pub struct GroupFigures<'a> {
     pub held_bytes: Option<u64>,
     /// Whether a partition refuses publishes because of them.
     pub refuses_publishes: bool,
+    /// Whether one does because of the group's retries, waiting messages or dead letters.
+    pub sets_aside_too_much: bool,
     /// The records that the topic removed too early, in the partitions where the group has not continued since.
     pub lost_records: u64,
     /// The same in all partitions.
@@ -171,6 +173,7 @@ fn describe_stall(stall: Stall) -> Option<(String, &'static str)> {
         | Stall::DeadLetterRate
         | Stall::DeadLetterTopic
         | Stall::StateLimit
+        | Stall::DiskSpace
         | Stall::Unreadable => "delivery has stopped",
     };
     let wait = Wait::Stall(stall);
@@ -242,7 +245,17 @@ impl Findings {
             let remedy = "raise the retention with `corelog topic alter`, then let the group catch up; delete an abandoned group";
             add(AttentionKind::Expiry, Critical, problem, remedy);
         }
-        if let Some(bytes) = figures.held_bytes {
+        if figures.sets_aside_too_much {
+            let problem = "its retries, waiting messages or dead letters keep growing, and the topic refuses publishes because disk space is running out";
+            let tenant = figures.is_foreign.then_some(figures.tenant);
+            let remedy = set_aside_remedy(figures.group, tenant);
+            add(
+                AttentionKind::PublishesRefused,
+                Critical,
+                problem.into(),
+                &remedy,
+            );
+        } else if let Some(bytes) = figures.held_bytes {
             let held = format!(
                 "holds up to {} MiB that retention would otherwise delete",
                 bytes.div_ceil(1 << 20)

@@ -58,7 +58,7 @@ same_variants! {
     problem::Retry = rejection::Retry { Never, AfterRefresh, Later }
     share::ErrorClass = corelog_engine::share::ErrorClass { Transient, Permanent, LeaseExpired }
     share::Stall = corelog_engine::share::Stall {
-        Paused, FailedMessage, StateLimit, DeadLetterRate, DeadLetterTopic, Unreadable, Draining, Gap, Outage, OrderChange
+        Paused, FailedMessage, StateLimit, DeadLetterRate, DeadLetterTopic, Unreadable, Draining, Gap, Outage, OrderChange, DiskSpace
     }
     tenants::Priority = tenant::Priority { Low, Normal }
     topics::Durability = metadata::Durability { OneDisk, TwoBrokers, TwoZones }

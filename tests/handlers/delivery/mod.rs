@@ -5,6 +5,7 @@ mod consequences;
 mod dead_letters;
 mod deduplication;
 mod descriptions;
+mod disk_space;
 mod forwarding;
 mod growth;
 mod holds;

@@ -239,6 +239,10 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::MovedKeyNotRedriven => (delivery::LEASES, Cutovers),
         Rule::VersionedCutover => (delivery::VERSIONS, Cutovers),
         Rule::MajorityTime => (clocks::TRUE_AGE, Replicated),
+        Rule::RetentionWaits | Rule::GivesWayOnlyWhenShort => {
+            ("a group keeps every message", Scripted("weeks"))
+        }
+        Rule::SetAsideBounded => ("does not fill", Scripted("weeks")),
         Rule::HeldKeyBlocked => (delivery::KEY_ORDER, Cutovers),
         Rule::UnfinishedRekeyed => (delivery::KEY_ORDER, Runs::OrderChanges),
         Rule::DrainedByKey => (delivery::STARVATION, Cutovers),

@@ -4,7 +4,6 @@ use super::Hosted;
 use super::loader::{LoadState, Loader, ReadError};
 use super::writer::Writer;
 use crate::context::{Context, Environment};
-use crate::disk::DiskLevel;
 use crate::ids::Offset;
 use crate::log::BatchChunks;
 use crate::partition::Replica;
@@ -150,7 +149,6 @@ impl<M: Hosted> HostedLog<M> {
         operation: impl FnOnce(&mut M, &mut StateContext<M>) -> T,
     ) -> T {
         let env = cx.env;
-        let is_disk_full = env.drive(replica.store.drive).level == DiskLevel::Full;
         let context = &mut StateContext {
             log: replica.partition(),
             epoch: replica.epoch(),
@@ -158,7 +156,7 @@ impl<M: Hosted> HostedLog<M> {
             image: &env.image,
             settings: &env.settings.store,
             config: &env.settings.config,
-            is_congested: is_disk_full || self.writer.has_backlog(),
+            has_backlog: self.writer.has_backlog(),
             counters: cx.counters,
             snapshots: &mut self.snapshots,
             outputs,

@@ -31,7 +31,7 @@ use crate::request::{RequestId, Response};
 use crate::share::{
     Availability, CallResponse, CallResult, CallToken, Content, LeaseRequest, Leased, Recipient,
     RetryPolicy, Settled, ShareAction, ShareCall, ShareContext, ShareEffect, SharePartition,
-    ShareResponse, ShareSettings, ShareStatus, WorkerId,
+    ShareResponse, ShareSettings, ShareStatus, Space, WorkerId,
 };
 use crate::state_log::{self, Part, Progress, Replayed, StateEffect, StateMachine};
 use crate::time::{Monotonic, Now};
@@ -40,6 +40,9 @@ type StateContext<'a> = state_log::StateContext<'a, RetryLog>;
 
 /// How long a request waits for the replay, in milliseconds.
 const LOAD_WAIT_MS: u64 = 3_000;
+
+/// The interval at which the drives of the dead-letter topic are looked up, in milliseconds.
+const DEAD_LETTER_SPACE_MS: u64 = 500;
 
 /// Maximum number of requests that wait for the replay.
 const DEFERRED_MAX: usize = 64;
@@ -95,8 +98,10 @@ pub(super) struct RetryLog {
     has_backlog: bool,
     /// As of the last poll.
     is_over_quota: bool,
-    /// As of the last poll.
-    is_disk_low: bool,
+    /// As of the last call that had the environment.
+    space: Space,
+    /// When the drives of the dead-letter topic are looked up again.
+    dead_letter_space_due: Monotonic,
 }
 
 impl RetryLog {
@@ -115,15 +120,44 @@ impl RetryLog {
         operation: impl FnOnce(&mut SharePartition, &mut ShareContext) -> T,
     ) -> Option<T> {
         self.needs_poll = true;
-        let is_congested = self.has_backlog || env.drive(self.drive).level == DiskLevel::Full;
-        self.call(env.now, &env.image, is_congested, operation)
+        self.update_space(env);
+        self.call(env.now, &env.image, self.has_backlog, operation)
+    }
+
+    fn update_space(&mut self, env: &Environment) {
+        let drive = env.drive(self.drive);
+        let mut dead_letter_spare_bytes = self.space.dead_letter_spare_bytes;
+        if env.nearly_low_drives.is_empty() {
+            dead_letter_spare_bytes = None;
+        } else if env.now.monotonic >= self.dead_letter_space_due {
+            self.dead_letter_space_due = env.now.monotonic.plus_ms(DEAD_LETTER_SPACE_MS);
+            dead_letter_spare_bytes = self.find_dead_letter_spare_bytes(env);
+        }
+        self.space = Space {
+            level: drive.level,
+            reserve_bytes: drive.reserve_bytes,
+            is_exhausted: drive.is_exhausted(),
+            // A core learns the level of its own drive before the brokers have exchanged it.
+            log_spare_bytes: match drive.level {
+                DiskLevel::Normal => env.spare_bytes_of(self.id, self.drive),
+                DiskLevel::Low | DiskLevel::Full => Some(0),
+            },
+            dead_letter_spare_bytes,
+        };
+    }
+
+    fn find_dead_letter_spare_bytes(&self, env: &Environment) -> Option<u64> {
+        let image = &env.image;
+        let name = image.retry_policy(self.id.topic)?.dead_letter_topic;
+        let topic = image.topic_named(&image.topic(self.id.topic)?.tenant, &name)?;
+        env.spare_bytes_of_topic(topic)
     }
 
     fn call<T>(
         &mut self,
         now: Now,
         image: &Image,
-        is_congested: bool,
+        has_backlog: bool,
         operation: impl FnOnce(&mut SharePartition, &mut ShareContext) -> T,
     ) -> Option<T> {
         if self.policy.is_none() {
@@ -139,8 +173,8 @@ impl RetryLog {
             memory_bytes_max: self.memory_bytes_max,
             content_bytes_max: self.content_bytes_max,
             is_over_quota: self.is_over_quota,
-            is_disk_low: self.is_disk_low,
-            is_congested,
+            space: self.space,
+            has_backlog,
             may_claim: false,
             may_read: false,
             has_workers: self.has_workers,
@@ -329,7 +363,6 @@ impl RetryLog {
     ) {
         self.has_workers = turns.has_workers(self.id.topic, cx.now);
         self.is_over_quota = storage.is_spent(self.tenant);
-        self.is_disk_low = cx.env.drive(self.drive).level != DiskLevel::Normal;
         while let Some(deferred) = self.deferred.pop_front() {
             self.handle(deferred.id, deferred.action, cx);
         }
@@ -410,7 +443,7 @@ impl StateMachine for RetryLog {
         if self.needs_poll {
             return Progress::Blocked;
         }
-        let progress = self.call(cx.now, cx.image, cx.is_congested, |partition, cx| {
+        let progress = self.call(cx.now, cx.image, cx.has_backlog, |partition, cx| {
             partition.write_snapshot(part, cx)
         });
         progress.unwrap_or(Progress::Failed)
@@ -418,7 +451,7 @@ impl StateMachine for RetryLog {
 
     fn on_response(&mut self, token: u64, result: CallResult, cx: &mut StateContext) {
         self.needs_poll = true;
-        self.call(cx.now, cx.image, cx.is_congested, |partition, cx| {
+        self.call(cx.now, cx.image, cx.has_backlog, |partition, cx| {
             partition.on_response(CallToken(token), result, cx)
         });
     }
@@ -478,7 +511,8 @@ impl Hosted for RetryLog {
             has_workers: false,
             has_backlog: false,
             is_over_quota: false,
-            is_disk_low: false,
+            space: Space::default(),
+            dead_letter_space_due: Monotonic::default(),
         })
     }
 

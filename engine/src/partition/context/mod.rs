@@ -8,10 +8,11 @@ use alloc::vec::Vec;
 
 use crate::admission::ByteBudget;
 use crate::disk::DiskLevel;
+use crate::disk_space::NearlyLowDrive;
 use crate::drive::{DriveIndex, DriveState, DriveStatus};
 use crate::ids::{BrokerId, PartitionId, RequestId};
 use crate::log::OperationIds;
-use crate::metadata::Image;
+use crate::metadata::{Image, Topic};
 use crate::pacer::Pacer;
 use crate::partition::protocol::CoreAddress;
 use crate::partition::protocol::link::{LinkContacts, LinkHeartbeats};
@@ -33,8 +34,8 @@ pub(crate) struct Environment {
     /// The time of the current or last step.
     pub now: Now,
     pub drives: Vec<DriveStatus>,
-    /// The drives of all brokers for which [`SpaceReport::is_nearly_low`](crate::disk_space::SpaceReport) holds.
-    pub nearly_low_drives: Vec<(BrokerId, DriveIndex)>,
+    /// The drives of all brokers that are short of space.
+    pub nearly_low_drives: Vec<NearlyLowDrive>,
     pub controller_responded_at: Monotonic,
     /// The image has every record that was committed before this time.
     pub metadata_current_at: Monotonic,
@@ -54,6 +55,31 @@ impl Environment {
             .iter()
             .filter(|drive| drive.state != DriveState::Failed);
         usable.map(|drive| drive.level).min().unwrap_or_default()
+    }
+
+    /// The least space above the low threshold among the nearly low drives of a partition whose local replica is on `drive`. The
+    /// drives of the other replicas are unknown, so all drives of their brokers count.
+    pub fn spare_bytes_of(&self, id: PartitionId, drive: DriveIndex) -> Option<u64> {
+        self.least_spare_bytes(|short| {
+            if short.broker == self.settings.broker {
+                short.drive == drive
+            } else {
+                self.image.replica(id, short.broker).is_some()
+            }
+        })
+    }
+
+    /// The same among all drives of the brokers that have a replica of `topic`.
+    pub fn spare_bytes_of_topic(&self, topic: &Topic) -> Option<u64> {
+        self.least_spare_bytes(|short| {
+            let mut replicas = topic.iter().flat_map(|(_, partition)| &partition.replicas);
+            replicas.any(|replica| replica.broker == short.broker)
+        })
+    }
+
+    fn least_spare_bytes(&self, is_used: impl Fn(&NearlyLowDrive) -> bool) -> Option<u64> {
+        let used = self.nearly_low_drives.iter().filter(|short| is_used(short));
+        used.map(|short| short.spare_bytes).min()
     }
 
     /// Whether the controller has responded recently enough for leaders to accept publishes.

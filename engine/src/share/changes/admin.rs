@@ -24,6 +24,9 @@ const LISTED_KEYS_MAX: u32 = 10_000;
 /// [`ready`] counts at most this many due messages, and as many lanes.
 const COUNTED_READY_MAX: usize = 16_384;
 
+/// Redrives pause while redriven messages of about this size wait for a worker.
+const REDRIVEN_READY_BYTES_MAX: u64 = 2 << 20;
+
 /// The part of the status that follows from the durable tables.
 pub fn status(state: &State) -> ShareStatus {
     let Tables {
@@ -80,6 +83,7 @@ pub fn status(state: &State) -> ShareStatus {
         totals: progress.totals.clone(),
         passed_loss_at_ms: progress.passed_loss_at_ms,
         is_copied: progress.is_copied,
+        refuses_publishes: state.shortage.refuses_publishes,
         ..ShareStatus::default()
     }
 }
@@ -257,7 +261,7 @@ pub fn retry_now(
     state: &mut State,
     cx: &mut ShareContext,
 ) -> Result<(u64, Option<Offset>), Rejection> {
-    if cx.is_congested || state.progress.is_rekeying {
+    if cx.is_congested() || state.progress.is_rekeying {
         return Err(Rejection::Overloaded);
     }
     let now_ms = cx.now.wall.0;
@@ -425,10 +429,10 @@ pub fn redrive_corrected(
     if !is_added && !is_paused(offset, state) {
         return Ok(false);
     }
-    if cx.is_congested
+    if cx.is_congested()
         || state.progress.is_purging
         || (is_added && state.is_full(cx))
-        || !state.admits_copy(message.bytes(), cx)
+        || !state.fits_quota(message.bytes(), cx)
     {
         return Err(Rejection::Overloaded);
     }
@@ -447,12 +451,22 @@ fn park_redriven(message: Message, state: &mut State, cx: &ShareContext) {
     state.write(Entry::Parked(key, Reason::Redriven, cx.now.wall.0, message));
 }
 
+/// Whether enough redriven messages wait for a worker. Each takes space a second time until it is finished.
+fn has_enough_redriven(state: &State, cx: &ShareContext) -> bool {
+    let parked = &state.parked;
+    let ready = parked.redriven_ready();
+    let average_bytes = parked.redriven_bytes() / parked.count(Reason::Redriven).max(1);
+    ready >= cx.settings.redriven_ready_max
+        || ready as u64 * average_bytes >= REDRIVEN_READY_BYTES_MAX
+}
+
 /// Parks the due messages of running redrives.
 pub fn redrive(redrives: &mut Redrives, state: &mut State, cx: &mut ShareContext) {
     state.begin_work(cx);
     while state.has_budget()
         && !state.progress.is_purging
-        && state.parked.redriven_ready() < cx.settings.redriven_ready_max
+        && !has_enough_redriven(state, cx)
+        && !state.shortage.stops_redrives()
         && state.dead_letters.len() < cx.settings.dead_letters_pending_max
         && let Some(message) = redrives.peek(cx)
     {
@@ -465,7 +479,7 @@ pub fn redrive(redrives: &mut Redrives, state: &mut State, cx: &mut ShareContext
         if is_added && state.is_full(cx) && in_progress > 0 {
             break;
         }
-        if (resumes_key || is_added) && !state.admits_copy(message.bytes(), cx) {
+        if (resumes_key || is_added) && !state.fits_quota(message.bytes(), cx) {
             break;
         }
         state.spend_row(message.bytes());

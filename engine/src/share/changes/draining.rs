@@ -253,7 +253,7 @@ impl Draining {
 
     fn end_round(&mut self, round: Round, state: &mut State, cx: &mut ShareContext) {
         // The updates write to the retry log. Deferring them is safe, because the keys only wait for a later round.
-        if !cx.is_congested {
+        if !cx.is_congested() {
             for key in &round.page {
                 update_held_key(*key, &round.findings, state);
                 state.end_transition(cx);

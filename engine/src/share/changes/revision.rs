@@ -121,7 +121,7 @@ impl Revision {
                 return;
             };
             self.cursor = offset;
-            let is_done = !cx.is_congested
+            let is_done = !cx.is_congested()
                 && if is_rekeying {
                     self.rekey(state, buffers, cx)
                 } else {

@@ -261,7 +261,7 @@ impl Redrives {
                 self.scans.remove(&redrive.id);
             }
         }
-        if self.reading.is_none() && !cx.is_congested {
+        if self.reading.is_none() && !cx.is_congested() {
             self.reading = self.start_read(cx);
         }
         if !self.is_asking {
@@ -383,7 +383,7 @@ impl Redrives {
             .iter()
             .filter(|(id, scan)| !scan.buffer.is_empty() && running(**id, cx).is_some());
         let (&id, scan) = ready.min_by_key(|(_, scan)| scan.next_message)?;
-        if cx.is_congested || scan.next_message > cx.now.monotonic {
+        if cx.is_congested() || scan.next_message > cx.now.monotonic {
             return None;
         }
         let mut message = scan.buffer.front()?.message.clone();

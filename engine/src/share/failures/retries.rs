@@ -357,6 +357,7 @@ fn dead_letter(mut message: Message, state: &mut State, cx: &ShareContext) {
     if message.bytes() > COPY_BYTES_MAX {
         omit_content(&mut message);
     }
+    state.shortage.on_dead_letter(message.bytes());
     state.progress.totals.dead_lettered += 1;
     state.write(Entry::DeadLetter(
         state.progress.totals.dead_lettered,
@@ -388,7 +389,7 @@ pub fn report(
     let is_rewound = evicted.is_some_and(|oldest| oldest > offset);
     // The group may read an uncommitted offset again, so evicting its report would allow a second dead letter.
     let is_uncommitted = !is_rewound && evicted.is_some_and(|oldest| oldest >= failure.committed.0);
-    if state.is_full(cx) || cx.is_congested || is_uncommitted {
+    if state.is_full(cx) || cx.is_congested() || is_uncommitted {
         return Err(Rejection::Overloaded);
     }
     let evicted = if is_rewound {

@@ -1,6 +1,7 @@
 //! Decides whether a partition may lease and read messages, and reports why not.
 
 use super::SharePartition;
+use crate::metadata::FeatureLevel;
 use crate::share::changes::admin;
 use crate::share::changes::revision::{OrderStage, stops_frontier};
 use crate::share::tables::entry::KeyHash;
@@ -58,13 +59,16 @@ impl SharePartition {
         // A sweep makes room in a window that has pending messages.
         let is_window_full = state.window_capacity(cx) == 0
             && counts.ready == 0
-            && (counts.queued == 0 || cx.is_congested || !state.admits_chunks(cx));
+            && (counts.queued == 0 || cx.is_congested() || !state.admits_chunks(cx));
         let is_at_limit = state.is_full(cx)
             || state.awaits_quota
             || is_window_full
             || self.buffers.awaits_memory();
+        let lacks_space = state.shortage.stops_reading() || state.shortage.stops_copies(cx);
         Some(match self.gate(cx) {
             Gate::Closed(stall) => stall,
+            // A broker of an earlier version cannot decode this stall.
+            _ if lacks_space && cx.image.feature_level() >= FeatureLevel::V0_3 => Stall::DiskSpace,
             _ if state.outage.is_ongoing() => Stall::Outage,
             _ if self.draining.stalled_by(state).is_some() && self.has_demand(cx) => {
                 Stall::Draining

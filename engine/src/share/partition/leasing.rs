@@ -181,7 +181,7 @@ impl SharePartition {
         let target = (cx.settings.ready_messages as u64).max(2 * u64::from(self.lease_messages));
         let bytes_max = capacity_bytes(&self.state, cx) as u64 / 4;
         let is_low = counts.ready == 0
-            || (!cx.is_congested && counts.ready < target && counts.ready_bytes < bytes_max);
+            || (!cx.is_congested() && counts.ready < target && counts.ready_bytes < bytes_max);
         is_low
             && self
                 .state

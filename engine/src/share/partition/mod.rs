@@ -26,6 +26,7 @@ use super::failures::{RESERVATION_SENDER, retries};
 use super::source::{Buffers, Lookup, SourceWatch, within};
 use super::state::State;
 use super::state::outage::Outage;
+use super::state::shortage::Shortage;
 use super::tables::entry::{CopyRef, Entry, Reason};
 use super::tables::journal::read_records;
 use super::waiting::opening::Opening;
@@ -241,6 +242,8 @@ impl SharePartition {
             self.draining.on_response(result, state, cx);
         } else if token == Outage::TOKEN {
             state.outage.on_response(result, cx);
+        } else if token == Shortage::TOKEN {
+            state.shortage.on_response();
         } else if token.0 as u8 == RESERVATION_SENDER {
             self.isolation.on_response(token, result, cx);
         } else if token == SourceWatch::TOKEN {
@@ -262,9 +265,11 @@ impl SharePartition {
         self.revision.advance(state, &mut self.buffers, cx);
         // Invariant 2 of `revision`.
         let has_final_keys = !state.progress.is_rekeying;
-        if !cx.is_congested && has_final_keys {
+        if !cx.is_congested() && has_final_keys {
             let undecided = self.isolation.undecided();
             retries::park_failed(state, &mut self.buffers, undecided, cx);
+        }
+        if cx.may_reclaim(state.live_bytes()) && has_final_keys {
             let opened_at = self.opening.opened_at;
             let is_draining =
                 opened_at.is_some_and(|at| cx.now.monotonic.ms_since(at) < DRAINING_MS);
@@ -284,7 +289,10 @@ impl SharePartition {
         if has_final_keys {
             oversized::restore_next(state, source, copies, cx);
         }
-        self.may_copy = !cx.is_congested && !state.exceeds_quota(cx) && !state.awaits_quota;
+        self.may_copy = !cx.is_congested()
+            && !state.shortage.stops_copies(cx)
+            && !state.exceeds_quota(cx)
+            && !state.awaits_quota;
         self.watch.poll(state, source, cx);
         if has_final_keys && !self.watch.needs_voids(state, source, cx) {
             retention::expire(state, source, cx);
@@ -331,8 +339,7 @@ impl SharePartition {
 
     /// Emits the appends of one part of a snapshot.
     pub fn write_snapshot(&mut self, part: Part, cx: &mut ShareContext) -> Progress {
-        // The rows can be numerous, and settlements need the space that remains.
-        if cx.is_congested {
+        if !cx.may_reclaim(self.state.memory_bytes() as u64) {
             return Progress::Blocked;
         }
         if part == Part::First {

@@ -27,6 +27,9 @@ impl SharePartition {
         let state = &mut self.state;
         // A request can arrive after a lease's deadline, but before the poll that expires the lease.
         settlement::expire_leases(state, cx);
+        if is_remedy(&action) {
+            state.shortage.restart();
+        }
         let response = match action {
             ShareAction::Settle(settlements) => ShareResponse::Settle(settlement::settle_all(
                 &settlements,
@@ -188,4 +191,16 @@ impl SharePartition {
             || self.buffers.may_contain(&offsets)
             || (window.overlaps(&offsets) && window.counts.leased > 0)
     }
+}
+
+/// Whether an operator resolves dead letters with this operation. That frees no space at once, but must let the group continue.
+fn is_remedy(action: &ShareAction) -> bool {
+    matches!(
+        action,
+        ShareAction::Skip(..)
+            | ShareAction::SkipPaused(..)
+            | ShareAction::DiscardDeadLetters(..)
+            | ShareAction::RedriveCorrected(..)
+            | ShareAction::ResetShare(..)
+    )
 }

@@ -160,8 +160,9 @@ impl SourceWatch {
                 .leased_at(offset)
                 .filter(|(row, _)| !row.is_parked())
             {
-                if cx.is_congested
+                if cx.is_congested()
                     || cx.is_over_quota
+                    || state.shortage.stops_copies(cx)
                     || state.is_full(cx)
                     || state.progress.is_rekeying
                 {

@@ -6,6 +6,7 @@
 
 pub mod losses;
 pub mod outage;
+pub mod shortage;
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -13,6 +14,8 @@ use core::ops::{Deref, Range};
 
 use self::losses::Losses;
 use self::outage::Outage;
+use self::shortage::Shortage;
+use crate::disk::DiskLevel;
 use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
 use crate::producer::Voids;
@@ -39,7 +42,7 @@ pub struct State {
     tables: Tables,
     pub progress: Progress,
     pub journal: Journal,
-    /// Whether [`Self::admits_copy`] has refused a message since the start of the last poll.
+    /// Whether [`Self::fits_quota`] has refused a message since the start of the last poll.
     pub awaits_quota: bool,
     /// Whether the latest lease was one of suspects.
     pub has_leased_suspects: bool,
@@ -52,6 +55,7 @@ pub struct State {
     /// For each key whose run has expired, the offset of the run's last message.
     pub expired_runs: BTreeMap<KeyHash, u64>,
     pub outage: Outage,
+    pub shortage: Shortage,
     /// The work that the current activity may still do, in bytes processed.
     pub budget: usize,
     /// Whether an activity has stopped early, or has left work for another, so that a poll must follow at once.
@@ -161,11 +165,14 @@ impl State {
         }
     }
 
-    pub fn begin_poll(&mut self, cx: &ShareContext) {
+    pub fn begin_poll(&mut self, cx: &mut ShareContext) {
         if cx.image.feature_level() >= FeatureLevel::V0_2 {
             self.journal.format = Format::Sets;
         }
         self.awaits_quota = false;
+        // A redrive has its own limit, and its messages were counted as dead letters.
+        let copy_bytes = self.live_bytes() - self.parked.redriven_bytes();
+        (self.shortage).poll(copy_bytes, &self.tables, &self.progress, cx);
         self.has_more_work = self.tables.maintain(cx.now.wall.0, cx.memory_bytes_max);
     }
 
@@ -314,10 +321,16 @@ impl State {
         (has_full_tables && !self.needs_frontier())
             || self.dead_letters.len() >= cx.settings.dead_letters_pending_max
             || self.exceeds_quota(cx)
+            || self.shortage.stops_reading()
+    }
+
+    /// Whether the drive and the tenant's quota allow the first copy of a message of `bytes`.
+    pub fn admits_copy(&mut self, bytes: usize, cx: &ShareContext) -> bool {
+        !self.shortage.stops_copies(cx) && self.fits_quota(bytes, cx)
     }
 
     /// Whether the tenant's quota of stored bytes allows copying one message of `bytes` into the retry log.
-    pub fn admits_copy(&mut self, bytes: usize, cx: &ShareContext) -> bool {
+    pub fn fits_quota(&mut self, bytes: usize, cx: &ShareContext) -> bool {
         let is_too_large = cx.is_over_quota && bytes as u64 > OVER_QUOTA_COPY_BYTES_MAX;
         self.awaits_quota |= is_too_large;
         !is_too_large
@@ -330,7 +343,7 @@ impl State {
 
     /// Whether the disk and the tenant's quota of stored bytes allow adding messages to the lanes.
     pub fn admits_chunks(&self, cx: &ShareContext) -> bool {
-        let is_short_of_space = cx.is_over_quota || cx.is_disk_low;
+        let is_short_of_space = cx.is_over_quota || cx.space.level != DiskLevel::Normal;
         !is_short_of_space || self.lane_bytes() < OVER_QUOTA_COPY_BYTES_MAX
     }
 

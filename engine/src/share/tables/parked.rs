@@ -146,6 +146,11 @@ impl Parked {
         self.copy_bytes[Reason::Waiting as usize]
     }
 
+    /// The part of [`Self::copy_bytes`] that belongs to redriven messages.
+    pub fn redriven_bytes(&self) -> u64 {
+        self.copy_bytes[Reason::Redriven as usize]
+    }
+
     pub fn memory_bytes(&self) -> usize {
         let schedules = self
             .schedules

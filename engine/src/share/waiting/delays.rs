@@ -35,7 +35,7 @@ impl Delayed {
     pub fn store(self, key: KeyHash, state: &mut State, cx: &ShareContext) -> bool {
         let Self { message, due_ms } = self;
         let bytes = message.bytes();
-        if bytes > COPY_BYTES_MAX || cx.is_congested || !state.admits_copy(bytes, cx) {
+        if bytes > COPY_BYTES_MAX || cx.is_congested() || !state.admits_copy(bytes, cx) {
             return false;
         }
         state.spend_row(bytes);

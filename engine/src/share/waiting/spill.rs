@@ -147,7 +147,7 @@ impl Spill {
             self.obstacle
                 .take_if(|obstacle| now.ms_since(obstacle.until) >= INTERVAL_MS);
         }
-        if cx.is_congested || !state.admits_chunks(cx) || state.progress.is_purging {
+        if cx.is_congested() || !state.admits_chunks(cx) || state.progress.is_purging {
             return;
         }
         if self.sweep.is_none() {

@@ -139,6 +139,7 @@ fn figures_of<'a>(service: &Service, series: &'a GroupMetrics) -> GroupFigures<'
             gaps: share.gaps,
             paused_keys: share.paused_keys.saturating_sub(share.gaps),
             stalls: &share.stalls,
+            sets_aside_too_much: share.refuses_publishes,
             ..figures
         },
         None => figures,

@@ -54,6 +54,8 @@ pub(super) struct ShareMetrics {
     /// When a partition last lost messages without stopping at a gap, in milliseconds since the Unix epoch.
     pub passed_loss_at_ms: Option<u64>,
     pub stalls: Vec<Stall>,
+    /// Whether the copies or the dead letters of a partition make it refuse publishes.
+    pub refuses_publishes: bool,
 }
 
 impl ShareMetrics {
@@ -77,6 +79,7 @@ impl ShareMetrics {
                 .iter()
                 .filter_map(|status| status.passed_loss_at_ms)
                 .max(),
+            refuses_publishes: statuses.iter().any(|status| status.refuses_publishes),
             stalls: Stall::ALL
                 .into_iter()
                 .filter(|stall| statuses.iter().any(|status| status.stall == Some(*stall)))

@@ -505,16 +505,18 @@ impl Drives {
     }
 }
 
-/// Whether a change is worth waking every core. Space and load matter only for the choice among several drives.
+/// Whether a change is worth waking every core. Until a drive is full, space and load matter only for the choice among several drives.
 fn is_news(sent: &DriveStatus, current: &DriveStatus, drives: usize) -> bool {
     let differs = |sent: u64, current: u64| drives > 1 && sent.abs_diff(current) > sent / 16;
     let unmeasured = |status: &DriveStatus| DriveStatus {
         spare_bytes: 0,
+        reserve_bytes: 0,
         capacity_bytes: 0,
         write_bytes_per_s: 0,
         ..*status
     };
     unmeasured(sent) != unmeasured(current)
+        || sent.reserve_bytes.abs_diff(current.reserve_bytes) > sent.reserve_bytes / 16
         || differs(sent.spare_bytes, current.spare_bytes)
         || differs(
             sent.write_bytes_per_s >> 20,

@@ -133,6 +133,7 @@ impl SpaceMonitor {
             self.drives.update(index, |status| {
                 status.level = report.level;
                 status.spare_bytes = report.spare_bytes();
+                status.reserve_bytes = report.reserve_bytes();
                 status.capacity_bytes = report.capacity_bytes;
                 let used_bytes = report.capacity_bytes.saturating_sub(report.free_bytes);
                 status.used_percent = used_bytes / report.capacity_bytes.div_ceil(100).max(1);

@@ -12,6 +12,7 @@ mod delays;
 mod lanes;
 mod runs;
 mod outages;
+mod shortage;
 mod order_changes;
 
 use alloc::vec;

@@ -130,6 +130,7 @@ pub struct World {
     pub content_bytes_max: usize,
     pub is_over_quota: bool,
     pub is_congested: bool,
+    pub space: crate::share::Space,
     pub request: LeaseRequest,
     pub recipient: Recipient,
     pub batch_options: BatchOptions,
@@ -207,6 +208,7 @@ impl World {
             content_bytes_max: usize::MAX,
             is_over_quota: false,
             is_congested: false,
+            space: Default::default(),
             request: LeaseRequest {
                 messages_max: 1,
                 bytes_max: 1 << 20,
@@ -251,8 +253,8 @@ impl World {
             memory_bytes_max: self.memory_bytes_max,
             content_bytes_max: self.content_bytes_max,
             is_over_quota: self.is_over_quota,
-            is_disk_low: false,
-            is_congested: self.is_congested,
+            space: self.space,
+            has_backlog: self.is_congested,
             may_claim: true,
             may_read: true,
             has_workers: false,
@@ -452,6 +454,7 @@ impl World {
             }
             // The test passes it to the retry log of another partition.
             ShareCall::Share(..) => None,
+            ShareCall::RefusePublishes(_) => Some(Ok(CallResponse::Refusing)),
             ShareCall::FindVoids(_) => Some(Ok(CallResponse::Voids(Default::default()))),
             ShareCall::DescribePartition => {
                 Some(Ok(CallResponse::Partition(PartitionDescription {

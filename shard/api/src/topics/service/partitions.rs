@@ -80,7 +80,7 @@ impl Partitions<'_> {
             .ok()??;
         let service = self.service;
         let is_visible = match &obstacle {
-            Obstacle::Unfinished(group) => {
+            Obstacle::Unfinished(group) | Obstacle::SetAside(group) => {
                 service.permits(Action::Group(GroupAccess::Describe, group))
             }
             Obstacle::DeadLetter { group, topic } => {
