@@ -334,7 +334,7 @@ rejections! {
     /// Disk space is low and the partition has segments that are not uploaded yet.
     UploadBacklog, 19, 507, "upload_backlog", Later, "the broker is low on disk space and the partition's segments are waiting for their upload; check the object store, or publish more slowly";
     /// A drive is nearly low on space, and retention waits for a group in the partition. Nothing was appended.
-    RetentionHeld, 19, 507, "retention_held", Later, "disk space is running out, and retention waits for a group that has not finished old messages of the topic; `corelog attention` names the group and the command that releases them";
+    RetentionHeld, 19, 507, "retention_held", Later, "disk space is running out, and a group holds messages of the topic that it has not finished; `corelog attention` names the group and the command that releases them";
     /// DeleteRecords on a topic whose only cleanup policy is `compact`.
     TopicCompacted, 44, 409, "topic_compacted", Never, "records cannot be deleted from a topic with cleanup.policy=compact; publish tombstones, or set it to compact,delete";
     /// A cutover is moving slots to or from the partition. Nothing was appended.
