@@ -239,7 +239,7 @@ impl Users<'_> {
     }
 
     /// Like [`Self::authorize_user_change`], but a user who has a password may change it.
-    fn authorize_patch(self, name: &str, role: Option<Role>) -> Result<(), DetailedRejection> {
+    pub fn authorize_patch(self, name: &str, role: Option<Role>) -> Result<(), DetailedRejection> {
         let principal = self.service.principal();
         let password_version = self.service.with_registry(|registry| {
             let user = registry.user(name)?;
@@ -265,7 +265,7 @@ impl Users<'_> {
     }
 
     /// Only an operator may change a user who is or becomes an operator or a monitor.
-    fn authorize_user_change(self, name: &str, role: Option<Role>) -> Result<(), Rejection> {
+    pub fn authorize_user_change(self, name: &str, role: Option<Role>) -> Result<(), Rejection> {
         self.service
             .authorize_tenant(TenantAccess::AlterUsers, None)?;
         let current = self.service.with_registry(|registry| {
