@@ -220,9 +220,23 @@ pub fn apply(arguments: &ApplyArguments, output: &Output) -> Result<(), Failure>
         output.note(&format!("dry run: {changes} planned, and none applied"));
         return Ok(());
     }
-    arguments.confirmation.ask(|| Ok(question(&plan)))?;
+    let confirmation = &arguments.confirmation;
+    confirmation.ask(|| Ok(question(&plan.steps, confirmation)))?;
     let progress = output.progress(Some(count as u64), Unit::Steps);
-    let performed = plan.perform(&session, |steps| progress.inc(steps.len() as u64));
+    let confirm_more = |steps: &[Step<'_>]| {
+        progress.suspend(|| {
+            for warning in steps
+                .iter()
+                .filter_map(|step| step.preview.warning.as_ref())
+            {
+                output.note(&format!("warning: {warning}"));
+            }
+            confirmation.ask(|| Ok(question(steps, confirmation)))
+        })
+    };
+    let performed = plan.perform(&session, confirm_more, |steps| {
+        progress.inc(steps.len() as u64)
+    });
     let done = progress.position();
     progress.finish_and_clear();
     performed.map_err(|failure| Failure {
@@ -238,7 +252,7 @@ fn print(step: &Step<'_>, output: Output) -> Result<(), Failure> {
         "action": step.action,
         "object": step.object.to_string(),
         "changes": step.changes,
-        "warning": step.loss,
+        "warning": step.preview.warning,
     });
     output.result(&object, |_| {
         Vec::from_iter(step.lines().iter().map(|line| escape(line).to_string())).join("\n")
@@ -310,14 +324,14 @@ fn abridged(mut clauses: Vec<String>) -> Vec<String> {
 }
 
 /// Says what would be lost, if anything.
-fn question(plan: &Plan<'_>) -> Option<String> {
-    let deletions = plan
-        .steps
-        .iter()
-        .filter(|step| step.action == Action::Delete);
+fn question(steps: &[Step<'_>], confirmation: &Confirmation) -> Option<String> {
+    let deletions = steps.iter().filter(|step| step.action == Action::Delete);
     let deletions = deletions.count();
     // The last step is the one that may lock the caller out.
-    let losses = plan.steps.iter().rev().filter_map(|step| step.loss.clone());
+    let previews = steps.iter().rev().map(|step| &step.preview);
+    let losses = previews
+        .filter(|preview| confirmation.must_confirm(preview))
+        .filter_map(|preview| preview.warning.clone());
     let mut clauses = abridged(losses.collect());
     if deletions > 0 {
         clauses.insert(

@@ -49,7 +49,7 @@ pub enum GroupCommand {
     Skip(delivery::SkipArguments),
     /// Give up the dead letters of all paused keys that match a filter.
     SkipMatching(delivery::SkipMatchingArguments),
-    /// Show or change the settings of a group.
+    /// Show or change the settings of a group. Asks first if that would release or reorder its messages.
     #[command(visible_alias = "alter")]
     Settings(settings::SettingsArguments),
 }
@@ -163,17 +163,13 @@ fn reset(arguments: &ResetArguments, output: &Output) -> Result<(), Failure> {
     };
     let brokers = arguments.connection.discover()?;
     let group = &arguments.group;
+    let mut operation = operations::reset_offsets(group, &request);
     if !request.dry_run {
-        let dry_run = ResetRequest {
-            dry_run: true,
-            ..request.clone()
-        };
-        arguments.confirmation.ask(|| {
-            let preview = brokers.call(&operations::reset_offsets(group, &dry_run))?;
-            Ok(preview.consequences)
-        })?;
+        operation = arguments
+            .confirmation
+            .confirm(&brokers, operation, output)?;
     }
-    let reset = brokers.call(&operations::reset_offsets(group, &request))?;
+    let reset = brokers.call(&operation)?;
     if !output.is_json() {
         if let Some(consequences) = &reset.consequences {
             output.note(consequences);
@@ -217,14 +213,8 @@ fn reset_target(to: StartAt) -> Result<ResetTarget, Failure> {
 fn delete(arguments: &DeleteArguments, output: &Output) -> Result<(), Failure> {
     let TenantGroup { group, owner } = &arguments.target;
     let (brokers, tenant) = (owner.connection.discover()?, owner.tenant.as_deref());
-    arguments.confirmation.ask(|| {
-        let preview = brokers.call(&in_tenant(
-            operations::preview_group_deletion(group),
-            tenant,
-        ))?;
-        Ok(preview.warning)
-    })?;
-    brokers.call(&in_tenant(operations::delete_group(group), tenant))?;
+    let deletion = in_tenant(operations::delete_group(group), tenant);
+    brokers.call(&arguments.confirmation.confirm(&brokers, deletion, output)?)?;
     output.result(&json!({ "group": group, "status": "deleted" }), |_| {
         format!("deleted group {}", escape(group))
     })

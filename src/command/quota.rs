@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
-use corelog_api::operations;
 use corelog_api::tenants::{
     ChangeQuotaRuleRequest, QuotaChanges, QuotaRule, QuotaScope, Quotas, TenantDescription,
 };
+use corelog_api::{Operation, operations};
 use corelog_tuning::quantity::parse_count;
 use serde::Serialize;
 use serde_json::json;
 
+use super::confirmation::Confirmation;
 use super::http_client::ConnectionArguments;
 use super::tenant::DescribeArguments;
 use crate::failure::Failure;
@@ -76,7 +77,23 @@ pub struct SetArguments<T: Args> {
     #[command(flatten)]
     limits: Limits,
     #[command(flatten)]
+    change: ChangeArguments,
+}
+
+/// The arguments that `set` and `unset` share.
+#[derive(Args, Debug)]
+struct ChangeArguments {
+    #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
     connection: ConnectionArguments,
+}
+
+impl ChangeArguments {
+    fn send<T>(&self, operation: Operation<T>, output: &Output) -> Result<T, Failure> {
+        let brokers = self.connection.discover()?;
+        Ok(brokers.call(&self.confirmation.confirm(&brokers, operation, output)?)?)
+    }
 }
 
 impl<T: Args> SetArguments<T> {
@@ -157,7 +174,7 @@ pub struct UnsetArguments<T: Args> {
     #[arg(long, conflicts_with = "quotas")]
     all: bool,
     #[command(flatten)]
-    connection: ConnectionArguments,
+    change: ChangeArguments,
 }
 
 impl<T: Args> UnsetArguments<T> {
@@ -187,7 +204,7 @@ pub fn parse_name(text: &str) -> Result<String, String> {
 
 /// Runs the command.
 pub fn run(command: &QuotaCommand, output: &Output) -> Result<(), Failure> {
-    let (TenantName { tenant }, connection, changes) = match command {
+    let (TenantName { tenant }, change, changes) = match command {
         QuotaCommand::Describe(arguments) => {
             let described = arguments.fetch()?;
             let tenant = &described.tenant;
@@ -196,11 +213,11 @@ pub fn run(command: &QuotaCommand, output: &Output) -> Result<(), Failure> {
             return output.result(&result, |_| usage_table(&described).to_string());
         }
         QuotaCommand::Rule(command) => return run_rule(command, output),
-        QuotaCommand::Set(set) => (&set.target, &set.connection, set.changes()),
-        QuotaCommand::Unset(unset) => (&unset.target, &unset.connection, unset.changes()),
+        QuotaCommand::Set(set) => (&set.target, &set.change, set.changes()),
+        QuotaCommand::Unset(unset) => (&unset.target, &unset.change, unset.changes()),
     };
     let operation = operations::change_quotas(tenant, &changes);
-    let Quotas(quotas) = connection.discover()?.call(&operation)?;
+    let Quotas(quotas) = change.send(operation, output)?;
     output.result(&json!({ "tenant": tenant, "quotas": quotas }), |_| {
         if quotas.is_empty() {
             return format!("tenant {tenant} has no quotas");
@@ -223,13 +240,19 @@ fn run_rule(command: &RuleCommand, output: &Output) -> Result<(), Failure> {
             client_id: rule.client_id.clone(),
             quotas,
         })
+        .verbatim()
     };
-    let (connection, operation) = match command {
-        RuleCommand::Set(set) => (&set.connection, change(&set.target, set.changes())),
-        RuleCommand::Unset(unset) => (&unset.connection, change(&unset.target, unset.changes())),
-        RuleCommand::List(connection) => (connection, operations::describe_quota_rules()),
+    let listed = match command {
+        RuleCommand::Set(set) => set
+            .change
+            .send(change(&set.target, set.changes()), output)?,
+        RuleCommand::Unset(unset) => {
+            (unset.change).send(change(&unset.target, unset.changes()), output)?
+        }
+        RuleCommand::List(connection) => {
+            (connection.discover()?).call(&operations::describe_quota_rules().verbatim())?
+        }
     };
-    let listed = connection.discover()?.call(&operation.verbatim())?;
     output.result(&listed, |listed| format_rules(&listed.rules))
 }
 

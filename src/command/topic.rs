@@ -6,11 +6,11 @@ mod describe;
 use bytesize::ByteSize;
 use clap::{Args, Subcommand};
 use corelog_api::operations;
-use corelog_api::topics::{CreateTopicRequest, PreviewDeletionRequest};
+use corelog_api::topics::CreateTopicRequest;
 use serde_json::{Value, json};
 
 pub use self::changes::changed_settings;
-use self::changes::{AlterArguments, DeleteRecordsArguments, alter, delete_records, describe_loss};
+use self::changes::{AlterArguments, DeleteRecordsArguments, alter, delete_records};
 use super::confirmation::Confirmation;
 use super::creation::IfNotExists;
 use super::http_client::{ConnectionArguments, items};
@@ -182,11 +182,9 @@ pub fn list(target: &TenantConnection, output: &Output) -> Result<(), Failure> {
 
 fn delete(arguments: &DeleteArguments, output: &Output) -> Result<(), Failure> {
     let brokers = arguments.connection.discover()?;
-    let everything = PreviewDeletionRequest::default();
     for_each_topic(&arguments.topics, "delete", output, |topic| {
-        let loss = || describe_loss(&brokers, topic, &everything);
-        arguments.confirmation.ask(loss)?;
-        brokers.call(&operations::delete_topic(topic))?;
+        let deletion = operations::delete_topic(topic);
+        brokers.call(&arguments.confirmation.confirm(&brokers, deletion, output)?)?;
         let result = json!({ "topic": topic, "status": "deleted" });
         Ok((result, format!("deleted topic {topic}")))
     })

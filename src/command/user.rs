@@ -11,6 +11,7 @@ use corelog_cli::shell;
 use corelog_client::admin::AdminError;
 use serde_json::json;
 
+use super::confirmation::Confirmation;
 use super::creation::IfNotExists;
 use super::http_client::ConnectionArguments;
 use crate::failure::Failure;
@@ -34,7 +35,16 @@ pub enum UserCommand {
     Alter(AlterArguments),
     /// Delete a user and its ACLs, and close its connections.
     #[command(visible_alias = "rm")]
-    Delete(NameArguments),
+    Delete(DeleteArguments),
+}
+
+/// Arguments of `delete`.
+#[derive(Args, Debug)]
+pub struct DeleteArguments {
+    #[command(flatten)]
+    confirmation: Confirmation,
+    #[command(flatten)]
+    name: NameArguments,
 }
 
 /// Arguments of `create`.
@@ -58,6 +68,8 @@ pub struct AlterArguments {
     /// Revoke the password that --keep-old-password has kept.
     #[arg(long)]
     drop_old_password: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
     #[command(flatten)]
     change: ChangeArguments,
 }
@@ -233,10 +245,10 @@ pub fn run(command: &UserCommand, output: &Output) -> Result<(), Failure> {
                 .call(&operations::describe_user(user).verbatim())?;
             output.list(&[user], table)
         }
-        UserCommand::Delete(NameArguments { user, connection }) => {
-            connection
-                .discover()?
-                .call(&operations::delete_user(user))?;
+        UserCommand::Delete(DeleteArguments { confirmation, name }) => {
+            let (brokers, user) = (name.connection.discover()?, &name.user);
+            let deletion = operations::delete_user(user);
+            brokers.call(&confirmation.confirm(&brokers, deletion, output)?)?;
             output.result(&json!({ "user": user, "status": "deleted" }), |_| {
                 format!("deleted user {user}")
             })
@@ -362,7 +374,12 @@ fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure> {
     let brokers = connection.discover()?;
     // A caller may be allowed to change a user that it cannot describe. The change reports any other error.
     let before = brokers.call(&operations::describe_user(user));
-    brokers.call(&operations::change_user(user, &request))?;
+    let operation = operations::change_user(user, &request);
+    brokers.call(
+        &arguments
+            .confirmation
+            .confirm(&brokers, operation, output)?,
+    )?;
     if before.is_ok_and(|before| is_satisfied(&request, &before)) {
         return output.result(&json!({ "user": user, "status": "unchanged" }), |_| {
             format!("user {user} is unchanged")

@@ -84,6 +84,7 @@ struct Outgoing<'a> {
     method: &'static str,
     target: &'a str,
     body: Option<&'a Body>,
+    if_match: Option<&'a str>,
     is_repeatable: bool,
 }
 
@@ -93,6 +94,7 @@ impl<'a> Outgoing<'a> {
             method: operation.method(),
             target: operation.target(),
             body: operation.body(),
+            if_match: operation.if_match(),
             is_repeatable: operation.is_repeatable(),
         }
     }
@@ -298,6 +300,9 @@ impl AdminClient {
                 });
             }
             request = request.header(header::AUTHORIZATION, authorization);
+        }
+        if let Some(tag) = operation.if_match {
+            request = request.header(header::IF_MATCH, tag);
         }
         let agent = config.build().new_agent();
         let exchange = || match operation.body {

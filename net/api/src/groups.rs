@@ -390,7 +390,7 @@ pub struct ResetRequest {
     pub dry_run: bool,
 }
 
-/// The position to reset to: `"earliest"`, `"latest"`, `{"offset": N}`, `{"time_ms": N}` or `{"group": ID}`.
+/// The position to reset to: `"earliest"`, `"latest"`, `{"offset": N}`, `{"time_ms": N}`, `{"group": ID}` or `{"offsets": [...]}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -407,6 +407,16 @@ pub enum ResetTarget {
     TimeMs(u64),
     /// The position of another group: the committed offset of a consumer group, or the oldest unfinished message of a share group.
     Group(String),
+    /// An explicit offset for each partition to reset.
+    Offsets(Vec<PartitionOffset>),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(deny_unknown_fields)]
+pub struct PartitionOffset {
+    pub partition: u32,
+    pub offset: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

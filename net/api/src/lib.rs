@@ -18,6 +18,7 @@
 
 pub mod acls;
 pub mod attention;
+pub mod changes;
 pub mod cluster;
 pub mod config;
 pub mod dead_letters;

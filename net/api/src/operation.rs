@@ -5,6 +5,7 @@ use std::fmt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::changes::ChangePreview;
 use crate::parameter::{Argument, Encoded, encode_query};
 use crate::verbatim::Verbatim;
 
@@ -20,6 +21,7 @@ pub struct Operation<T> {
     method: &'static str,
     target: String,
     body: Option<Body>,
+    if_match: Option<String>,
     is_repeatable: bool,
     decode: fn(&[u8]) -> serde_json::Result<T>,
 }
@@ -49,6 +51,11 @@ impl<T> Operation<T> {
         self.body.as_ref()
     }
 
+    /// The `If-Match` header, if the request has one.
+    pub fn if_match(&self) -> Option<&str> {
+        self.if_match.as_deref()
+    }
+
     /// Whether a client may send the request again when its outcome is unknown.
     pub const fn is_repeatable(&self) -> bool {
         self.is_repeatable
@@ -69,6 +76,21 @@ impl<T> Operation<T> {
         self
     }
 
+    /// Confines the request to what its [preview](crate::operations::preview) has counted.
+    #[must_use]
+    pub fn as_counted(mut self, preview: &ChangePreview) -> Self {
+        self.if_match.clone_from(&preview.if_match);
+        match &preview.body {
+            Some(body) => self.with_body(body),
+            None => self,
+        }
+    }
+
+    /// The same request, with a response that is not decoded.
+    pub fn undecoded(self) -> Operation<Raw> {
+        self.with_response()
+    }
+
     pub(crate) fn new(method: &'static str, path_template: &str) -> Self
     where
         T: ResponseBody,
@@ -77,6 +99,7 @@ impl<T> Operation<T> {
             method,
             target: path_template.to_owned(),
             body: None,
+            if_match: None,
             is_repeatable: true,
             decode: T::decode,
         }
@@ -103,6 +126,7 @@ impl<T> Operation<T> {
             method: self.method,
             target: self.target,
             body: self.body,
+            if_match: self.if_match,
             is_repeatable: self.is_repeatable,
             decode: U::decode,
         }
@@ -122,6 +146,7 @@ impl<T> Clone for Operation<T> {
             method: self.method,
             target: self.target.clone(),
             body: self.body.clone(),
+            if_match: self.if_match.clone(),
             is_repeatable: self.is_repeatable,
             decode: self.decode,
         }

@@ -7,6 +7,7 @@ pub(crate) mod declaration;
 pub mod openapi;
 
 use self::declaration::operations;
+use crate::changes::{ChangePreview, PreviewChangeRequest};
 use crate::dead_letters::{DeadLetterQuery, RedrivePreview, RedriveRequest};
 use crate::drives::DriveQuery;
 use crate::messages::MessageQuery;
@@ -18,9 +19,9 @@ use crate::share::PausedQuery;
 use crate::tenants::TenantQuery;
 use crate::users::PermissionQuery;
 use crate::{
-    Page, Raw, TenantPage, acls, attention, cluster, config, dead_letters, definitions, drives,
-    groups, messages, payloads, performance, publish, rebalance, schemas, search, share, store,
-    tenants, topics, trace, transactions, users,
+    Page, Raw, TenantPage, acls, attention, changes, cluster, config, dead_letters, definitions,
+    drives, groups, messages, payloads, performance, publish, rebalance, schemas, search, share,
+    store, tenants, topics, trace, transactions, users,
 };
 
 operations! {
@@ -141,7 +142,7 @@ operations! {
         body: Json(topics::DeleteMessagesRequest),
         response: 200 topics::DeleteMessagesResponse,
         priority: Admin, memory: Entries, quota: Exempt,
-        document: [forwarded().errors(&[404, 416])],
+        document: [if_match().forwarded().errors(&[404, 416])],
     }
 
     /// Estimate what a deletion or a change of settings would delete.
@@ -302,7 +303,7 @@ operations! {
         call: delete_group(group: String, [query: TenantQuery]),
         response: 204 (),
         priority: Admin, memory: Entries, quota: Exempt,
-        document: [forwarded().errors(&[404, 409])],
+        document: [if_match().forwarded().errors(&[404, 409])],
     }
 
     /// Fetch messages, and settle those of earlier fetches.
@@ -411,7 +412,7 @@ operations! {
         body: Json(groups::ResetRequest),
         response: 200 groups::ResetResponse<'static>,
         priority: Admin, memory: Entries, quota: Cpu,
-        document: [forwarded().errors(&[404, 409, 416, 507])],
+        document: [if_match().forwarded().errors(&[404, 409, 416, 507])],
     }
 
     /// Join or rejoin a group.
@@ -535,6 +536,15 @@ operations! {
         response: 200 attention::AttentionList,
         priority: Admin, memory: Unpaged, quota: Monitoring,
         document: [forwarded()],
+    }
+
+    /// Say what a request would delete, stop protecting, revive or reorder.
+    PreviewChange: POST "/v1/changes:preview" {
+        call: preview_change,
+        body: Json(changes::PreviewChangeRequest),
+        response: 200 changes::ChangePreview,
+        priority: Admin, memory: Unpaged, quota: Cpu,
+        document: [forwarded().errors(&[404, 409, 416, 507])],
     }
 
     /// Describe the caller.
@@ -925,6 +935,16 @@ operations! {
 /// Publishes one message with a raw payload. [`Operation::with_parameter`] sets its [`MessageParameters`].
 pub fn publish_payload(topic: &str, payload: Vec<u8>) -> Operation<PublishResponse<'static>> {
     publish(topic, &PublishRequest::default()).with_body(&Raw(payload))
+}
+
+/// Asks what `operation` would give up. [`Operation::as_counted`] then confines it to that.
+pub fn preview<T>(operation: &Operation<T>) -> Operation<ChangePreview> {
+    preview_change(&PreviewChangeRequest {
+        method: operation.method().to_owned(),
+        path: operation.target().to_owned(),
+        // A raw payload has no bearing on the answer.
+        body: (operation.body()).and_then(|body| serde_json::from_slice(&body.bytes).ok()),
+    })
 }
 
 /// Counts the dead letters that [`create_redrive`] would deliver. Overrides `dry_run`.

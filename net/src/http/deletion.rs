@@ -36,15 +36,13 @@ pub fn validate_deletion(
     Ok(offsets)
 }
 
-/// The change whose effect `messages:preview-deletion` estimates.
+/// The change whose effect `messages:preview-deletion` estimates. Without settings and offsets, it is the deletion of the topic.
 #[derive(Debug)]
-pub enum PreviewedChange {
-    /// The deletion of the topic.
-    DeleteTopic,
-    /// The deletion of the messages below these offsets.
-    DeleteMessages(BTreeMap<PartitionIndex, Offset>),
+pub struct PreviewedDeletion {
     /// New values of settings, or `None` for the default.
-    Settings(Vec<(String, Option<String>)>),
+    pub settings: BTreeMap<String, Option<String>>,
+    /// The first offsets that a purge retains.
+    pub offsets: Option<BTreeMap<PartitionIndex, Offset>>,
 }
 
 /// Returns the change to preview.
@@ -53,20 +51,14 @@ pub enum PreviewedChange {
 /// 400 if the body has both settings and offsets, or as for [`validate_deletion`].
 pub fn validate_deletion_preview(
     body: api::PreviewDeletionRequest,
-) -> Result<PreviewedChange, Problem> {
+) -> Result<PreviewedDeletion, Problem> {
     let api::PreviewDeletionRequest { settings, offsets } = body;
-    match (settings.is_empty(), offsets.is_empty()) {
-        (true, true) => Ok(PreviewedChange::DeleteTopic),
-        (true, false) => validate_deletion(api::DeleteMessagesRequest { offsets })
-            .map(PreviewedChange::DeleteMessages),
-        (false, true) => Ok(PreviewedChange::Settings(settings.into_iter().collect())),
-        (false, false) => Err(Problem::invalid("specify settings or offsets, not both")),
-    }
-}
-
-/// Returns 200 with the preview.
-pub fn deletion_preview_response(preview: &api::DeletionPreview) -> HttpResponse {
-    HttpResponse::json(200, preview)
+    let offsets = match (settings.is_empty(), offsets.is_empty()) {
+        (_, true) => None,
+        (true, false) => Some(validate_deletion(api::DeleteMessagesRequest { offsets })?),
+        (false, false) => return Err(Problem::invalid("specify settings or offsets, not both")),
+    };
+    Ok(PreviewedDeletion { settings, offsets })
 }
 
 /// Returns 200 with the new log start offset of each partition and the `failed` count. If all

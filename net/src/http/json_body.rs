@@ -19,7 +19,7 @@ use serde::Deserialize;
 
 use super::limits::{
     DEPTH_MAX, ENTRIES_MAX, ENTRY_BYTES, MESSAGE_HEADERS_MAX, NAME_BYTES_MAX, PARTITIONS_MAX,
-    PUBLISH_MESSAGES_MAX, RECEIPTS_MAX, TOPICS_MAX,
+    PATH_BYTES_MAX, PUBLISH_MESSAGES_MAX, QUERY_BYTES_MAX, RECEIPTS_MAX, TOPICS_MAX,
 };
 use super::problem::Problem;
 
@@ -55,6 +55,7 @@ pub(super) fn entries_max(field: &[u8]) -> usize {
 pub(super) fn string_bytes_max(parent: &[u8], field: &[u8]) -> Option<usize> {
     match (parent, field) {
         (b"settings", _) => Some(SETTING_VALUE_BYTES_MAX),
+        (b"", b"path") => Some(PATH_BYTES_MAX + QUERY_BYTES_MAX),
         (b"headers", _)
         | (_, b"payload" | b"payload_base64" | b"message_key" | b"message_key_base64")
         | (_, b"value" | b"value_base64" | b"error" | b"metadata" | b"page_token" | b"password") => {

@@ -30,6 +30,7 @@ pub mod attention;
 pub mod authentication;
 pub mod backlog;
 mod body;
+pub mod changes;
 pub mod cluster;
 pub mod cluster_health;
 pub mod config;

@@ -39,7 +39,7 @@ pub struct ResetRequest {
 ///
 /// # Errors
 ///
-/// 400 for an empty partition list or one with a target group, an out-of-range offset or an invalid group id.
+/// 400 for an empty partition list or one with a target group or offsets, an out-of-range offset or an invalid group id.
 pub fn validate_reset(body: api::ResetRequest) -> Result<ResetRequest, Problem> {
     if let ResetTarget::Offset(offset) = body.to {
         validate_offset(offset)?;
@@ -60,10 +60,23 @@ pub fn validate_reset(body: api::ResetRequest) -> Result<ResetRequest, Problem> 
             "partitions must not be empty; omit it to reset all partitions",
         ));
     }
-    let partitions = body.partitions;
+    let (mut target, mut partitions) = (body.to, body.partitions);
+    if let ResetTarget::Offsets(offsets) = &mut target {
+        offsets.sort_unstable_by_key(|entry| entry.partition);
+        let is_unique = offsets.is_sorted_by(|left, right| left.partition < right.partition);
+        if offsets.is_empty() || !is_unique || partitions.is_some() {
+            return Err(Problem::invalid(
+                "offsets must name each partition to reset once; omit the list of partitions",
+            ));
+        }
+        for entry in offsets.iter() {
+            validate_offset(entry.offset)?;
+        }
+        partitions = Some(offsets.iter().map(|entry| entry.partition).collect());
+    }
     Ok(ResetRequest {
         topic: body.topic,
-        target: body.to,
+        target,
         isolation: body.isolation.unwrap_or_default().to_engine(),
         partitions: partitions.map(|all| all.into_iter().map(PartitionIndex).collect()),
         share: body.share,
@@ -78,12 +91,13 @@ pub const fn offset_query(target: &ResetTarget) -> Option<OffsetQuery> {
         ResetTarget::Earliest
         | ResetTarget::Latest
         | ResetTarget::Offset(_)
+        | ResetTarget::Offsets(_)
         | ResetTarget::Group(_) => None,
     }
 }
 
 /// Resolves the target for one partition from its description and the result of
-/// [`offset_query`], or the position of the target group. A partition in which that group has no retained position starts at its
+/// [`offset_query`], its entry in the target's offsets, or the position of the target group. A partition in which that group has no retained position starts at its
 /// oldest record.
 ///
 /// If records have been deleted from the log, a time before the oldest retained record is out
@@ -102,6 +116,11 @@ pub fn resolve_target(
         ResetTarget::Group(_) => {
             let position = found.and_then(|found| found.offset).unwrap_or(Offset::ZERO);
             let offset = position.max(description.log_start_offset);
+            resolve_target(&ResetTarget::Offset(offset.get()), description, None)
+        }
+        ResetTarget::Offsets(_) => {
+            let offset = found.and_then(|found| found.offset);
+            let offset = offset.ok_or(Rejection::OffsetOutOfRange(None))?;
             resolve_target(&ResetTarget::Offset(offset.get()), description, None)
         }
         ResetTarget::Earliest => Ok(description.log_start_offset),
@@ -131,17 +150,20 @@ pub fn resolve_target(
     }
 }
 
-/// Returns the 416 error for a target outside the retained range. No offsets were reset.
-pub fn reset_out_of_range(request: &ResetRequest, retained: &[RetainedRange]) -> HttpResponse {
-    let detail = match request.target {
+/// The 416 error for a target outside the retained range. No offsets were reset.
+pub fn out_of_range(target: &ResetTarget) -> Problem {
+    let detail = match target {
         ResetTarget::TimeMs(time_ms) => format!(
             "no offsets were reset: records at time {time_ms} may already have been deleted"
         ),
         _ => "no offsets were reset: the offset is out of range".to_owned(),
     };
-    Problem::rejected(Rejection::OffsetOutOfRange(None))
-        .with_detail(detail)
-        .into_response_with(&BTreeMap::from([("retained", retained)]))
+    Problem::rejected(Rejection::OffsetOutOfRange(None)).with_detail(detail)
+}
+
+/// Returns [`out_of_range`] with the ranges that the partitions retain.
+pub fn reset_out_of_range(request: &ResetRequest, retained: &[RetainedRange]) -> HttpResponse {
+    out_of_range(&request.target).into_response_with(&BTreeMap::from([("retained", retained)]))
 }
 
 /// Looks for running consumers of a group. Returns a warning if one without membership seems to run. That is not an error,
@@ -322,6 +344,10 @@ mod tests {
             r#"{"offset":9223372036854775808}"#,
             r#"{"offset":"7"}"#,
             r#"{"earliest":1}"#,
+            r#"{"offsets":[]}"#,
+            r#"{"offsets":[{"partition":0,"offset":1},{"partition":0,"offset":2}]}"#,
+            r#"{"offsets":[{"partition":0,"offset":9223372036854775808}]}"#,
+            r#"{"offsets":[{"partition":0,"offset":1}]},"partitions":[0]"#,
             r#"{"group":""}"#,
             r#"{"group":"old"},"partitions":[0]"#,
         ] {

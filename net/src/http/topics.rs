@@ -56,7 +56,7 @@ pub fn expected_tag(
     newer.map(Some).ok_or(Rejection::TopicChanged.into())
 }
 
-fn entity_tag(tag: TopicTag) -> String {
+pub(super) fn entity_tag(tag: TopicTag) -> String {
     format!("\"{:08x}\"", tag.0)
 }
 

@@ -33,6 +33,7 @@ mod trace;
 mod store;
 mod mirror;
 mod metrics;
+mod changes;
 
 // Connections, and the dispatch of their requests.
 mod forwarded;

@@ -5,6 +5,7 @@ use corelog_api::config::{ChangeConfigRequest, ConfigEntry, ConfigSource};
 use corelog_api::operations;
 use corelog_node::ClusterSetting;
 
+use crate::command::confirmation::{Confirmation, show_preview};
 use crate::command::http_client::ConnectionArguments;
 use crate::failure::Failure;
 use crate::output::Output;
@@ -53,6 +54,8 @@ pub struct ChangeArguments {
     /// Show the resulting values, and change nothing.
     #[arg(long)]
     dry_run: bool,
+    #[command(flatten)]
+    confirmation: Confirmation,
     #[command(flatten)]
     connection: ConnectionArguments,
 }
@@ -105,7 +108,13 @@ fn change(
         dry_run: target.dry_run,
     };
     let brokers = target.connection.discover()?;
-    let entries = brokers.call(&operations::change_config(&request))?.settings;
+    let mut operation = operations::change_config(&request);
+    if target.dry_run {
+        show_preview(&brokers, &operation, output)?;
+    } else {
+        operation = target.confirmation.confirm(&brokers, operation, output)?;
+    }
+    let entries = brokers.call(&operation)?.settings;
     if target.dry_run {
         output.note("the change is valid and was not applied; it would result in these values");
     }

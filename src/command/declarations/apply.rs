@@ -9,7 +9,7 @@ use super::conflicts::Comparison;
 use super::model::{Declarations, Entry, Item, Object, Part, Password, reject};
 use super::parallel::try_map;
 use super::plan::{self, Step};
-use super::preview::preview;
+use super::preview::{preview, recheck};
 use super::read;
 use super::requests::Session;
 use crate::failure::Failure;
@@ -133,13 +133,18 @@ impl Snapshot {
 
 impl Plan<'_> {
     /// Performs the steps of each stage concurrently, and passes those that succeed to `report`. Stops after a failure.
+    /// `confirm` first gets the steps that give up more than the plan has said, because of earlier ones.
     pub fn perform(
         &self,
         session: &Session,
+        confirm: impl Fn(&[Step<'_>]) -> Result<(), Failure>,
         report: impl Fn(&[Step<'_>]) + Sync,
     ) -> Result<(), Failure> {
         let stage = |step: &Step<'_>| step.stage(&session.caller.user);
+        let mut done = 0;
         for steps in self.steps.chunk_by(|a, b| stage(a) == stage(b)) {
+            confirm(&recheck(session, &self.steps[..done], steps)?)?;
+            done += steps.len();
             try_map(&requests(steps), |steps| {
                 session.perform(steps).map_err(|failure| Failure {
                     message: steps[0].error(&failure.message),

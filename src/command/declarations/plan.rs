@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
+use corelog_api::changes::ChangePreview;
 use corelog_engine::metadata::{GroupSetting, Setting};
 use corelog_engine::tenant::{DEFAULT_TENANT, Permission};
 use corelog_mirror::PROMOTIONS_TOPIC;
@@ -77,8 +78,8 @@ pub struct Step<'a> {
     /// The declared state, or that of the cluster for a deletion.
     pub entry: &'a Entry,
     pub changes: BTreeMap<String, Change>,
-    /// The messages or the access that would be lost, which needs a confirmation.
-    pub loss: Option<String>,
+    /// What the brokers say that the step gives up.
+    pub preview: ChangePreview,
 }
 
 impl Step<'_> {
@@ -165,7 +166,9 @@ impl Step<'_> {
                 Action::Change | Action::Delete => format!("    {name} = {from} -> {to}"),
             });
         }
-        lines.extend(self.loss.iter().map(|loss| format!("    warning: {loss}")));
+        let ChangePreview { warning, notes, .. } = &self.preview;
+        lines.extend(warning.iter().map(|text| format!("    warning: {text}")));
+        lines.extend(notes.iter().map(|text| format!("    note: {text}")));
         lines
     }
 }
@@ -180,7 +183,7 @@ pub fn changes<'a>(declared: &'a Declarations, live: &Declarations) -> Vec<Step<
             action: current.map_or(Action::Create, |_| Action::Change),
             entry,
             changes: differences(entry, current),
-            loss: None,
+            preview: ChangePreview::default(),
         }
     };
     let entries = declared.entries.iter();
@@ -309,7 +312,7 @@ pub fn deletions<'a>(
             Object::InTenant(_, Item::Tenant | Item::User(_) | Item::Topic(_)) => BTreeMap::new(),
             _ => differences(&Entry::default(), Some(entry)),
         },
-        loss: None,
+        preview: ChangePreview::default(),
     };
     let entries = live.entries.iter();
     let deleted = entries.filter(|(object, entry)| is_deleted(object, entry));

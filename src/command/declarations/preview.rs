@@ -1,24 +1,27 @@
 //! Asks the brokers about each step of a plan, without changing anything: whether they would accept it, whether it would
-//! have an effect, and which messages or access would be lost.
+//! have an effect, and what it would give up.
 
 use std::collections::BTreeMap;
 
+use corelog_api::changes::Consequence;
 use corelog_api::definitions::ComparePasswordRequest;
-use corelog_api::topics::{CreateTopicRequest, PreviewDeletionRequest};
+use corelog_api::topics::CreateTopicRequest;
 use corelog_api::users::{PermissionQuery, Role};
-use corelog_api::{Operation, operations};
+use corelog_api::{Operation, Raw, operations};
 use corelog_client::admin::AdminError;
 use corelog_engine::controller::check_segment_settings;
-use corelog_engine::metadata::ClusterSetting;
 use corelog_engine::metadata::settings::TopicSettings;
+use corelog_engine::metadata::{ClusterSetting, GroupSetting};
 use corelog_net::auth::user_name::is_external_subject;
 
 use super::model::{
-    Declarations, Item, OLD_PASSWORD, Object, Password, REPLICATION_FACTOR, ROLE, reject,
+    Declarations, Item, OLD_PASSWORD, Object, PARTITIONS, Password, REPLICATION_FACTOR, ROLE,
+    reject,
 };
 use super::parallel::try_map;
 use super::plan::{Action, Change, PASSWORD, Step};
-use super::requests::{Session, alteration, config_request, creation};
+use super::requests::{Session, alteration, change_group, creation};
+use crate::command::confirmation;
 use crate::failure::Failure;
 
 /// The name under which a topic is validated if its tenant does not exist yet. It is never created.
@@ -104,26 +107,6 @@ fn is_for_operators(object: &Object) -> bool {
     }
 }
 
-/// Describes the access that the caller may lose by a change to itself. It knows a plain password, having supplied it.
-fn lockout(step: &Step<'_>) -> Option<String> {
-    let mut effects = Vec::new();
-    if let Some(Change {
-        from: Some(from),
-        to: Some(to),
-    }) = step.changes.get(ROLE)
-    {
-        effects.push(format!("changes your own role from {from} to {to}"));
-    }
-    match (step.changes.get(PASSWORD), &step.entry.password) {
-        (Some(Change { to: None, .. }), _) => effects.push("removes your own password".to_owned()),
-        (Some(Change { from: Some(_), .. }), Password::Hashes { .. }) => {
-            effects.push("replaces your own password with that of the backup".to_owned());
-        }
-        _ => {}
-    }
-    (!effects.is_empty()).then(|| format!("the plan {}", effects.join(" and ")))
-}
-
 impl Preview<'_> {
     fn examine(&self, step: &mut Step<'_>) -> Result<(), Objection> {
         if is_for_operators(step.object) {
@@ -131,26 +114,46 @@ impl Preview<'_> {
             self.require_operator(&format!("change {}", names.join(", ")))?;
         }
         match step.object {
-            Object::Settings | Object::Broker(_) => {
-                let mut request = config_request(step);
-                request.dry_run = true;
-                self.session
-                    .brokers
-                    .call(&operations::change_config(&request))?;
-                Ok(())
-            }
             Object::InTenant(tenant, Item::Topic(name)) => {
                 let name = self.session.topic_name(tenant, name);
                 match step.action {
-                    Action::Create => self.creation(tenant, name, step),
-                    Action::Change => self.alteration(&name, step),
-                    Action::Delete => self.find_loss(&name, BTreeMap::new(), step),
+                    Action::Create => return self.creation(tenant, name, step),
+                    Action::Change => return self.alteration(&name, step),
+                    Action::Delete => {}
                 }
             }
-            Object::InTenant(_, Item::User(name)) => self.user(name, step),
-            Object::InTenant(_, Item::Group(group)) => self.require(Some(group), "alter_configs"),
-            Object::InTenant(_, Item::Acl(_)) => self.require(None, "alter_acls"),
-            Object::QuotaRule(_) | Object::InTenant(_, Item::Tenant | Item::Quotas) => Ok(()),
+            Object::InTenant(_, Item::User(name)) => self.user(name, step)?,
+            Object::InTenant(_, Item::Group(group)) => {
+                self.require(Some(group), "alter_configs")?
+            }
+            Object::InTenant(_, Item::Acl(_)) => return self.require(None, "alter_acls"),
+            Object::Settings
+            | Object::Broker(_)
+            | Object::QuotaRule(_)
+            | Object::InTenant(_, Item::Tenant | Item::Quotas) => {}
+        }
+        if let Some(operation) = self.counted_operation(step).map_err(Objection::Failed)? {
+            step.preview = confirmation::preview(&self.session.brokers, &operation)?;
+        }
+        Ok(())
+    }
+
+    /// The request to preview. `None` if the step concerns only what the plan creates, which has nothing to lose.
+    fn counted_operation(&self, step: &Step<'_>) -> Result<Option<Operation<Raw>>, Failure> {
+        let is_live = |object: &Object| self.live.entries.contains_key(object);
+        match step.object {
+            _ if !step.has_effect() => Ok(None),
+            Object::InTenant(tenant, _) if !is_live(&Item::Tenant.of(tenant)) => Ok(None),
+            Object::InTenant(_, Item::User(_)) if !is_live(step.object) => Ok(None),
+            Object::InTenant(tenant, Item::Group(group)) => {
+                // The plan may first create the dead-letter topic, whose choice gives up nothing.
+                let mut settings = step.settings();
+                settings.retain(|name, _| {
+                    !GroupSetting::named(name).is_some_and(GroupSetting::names_dead_letter_topic)
+                });
+                Ok(Some(change_group(tenant, group, settings)))
+            }
+            _ => self.session.operation(std::slice::from_ref(step)),
         }
     }
 
@@ -188,18 +191,10 @@ impl Preview<'_> {
             self.require_operator("change an operator or a monitor")?;
         }
         self.require(None, "alter_users")?;
-        match step.action {
-            Action::Create if is_external_subject(name) => self.require_operator(
+        if step.action == Action::Create && is_external_subject(name) {
+            self.require_operator(
                 "create a user whose name has the form of the subject of a token or a certificate",
-            )?,
-            Action::Change if name == self.session.caller.user => step.loss = lockout(step),
-            Action::Delete
-                if !self.session.is_operator()
-                    && (is_external_subject(name) || !step.entry.password.exists()) =>
-            {
-                step.loss = Some(format!("only an operator can create user {name} again"));
-            }
-            _ => {}
+            )?;
         }
         match (&step.entry.password, step.changes.get(PASSWORD)) {
             (Password::Plain { secret, keeps_old, .. }, Some(change)) if change.from.is_some() => {
@@ -302,23 +297,55 @@ impl Preview<'_> {
                 }
                 !is_unchanged
             });
+        } else {
+            // The growth is previewed once the limit has been raised.
+            request.partitions = None;
         }
-        if request.settings.is_empty() {
+        if request.settings.is_empty() && request.partitions.is_none() {
             return Ok(());
         }
-        self.find_loss(name, request.settings, step)
-    }
-
-    fn find_loss(
-        &self,
-        topic: &str,
-        settings: BTreeMap<String, Option<String>>,
-        step: &mut Step<'_>,
-    ) -> Result<(), Objection> {
-        let offsets = Vec::new();
-        let request = PreviewDeletionRequest { settings, offsets };
-        let operation = operations::preview_deletion(topic, &request);
-        step.loss = self.session.brokers.call(&operation)?.warning;
+        let operation = operations::change_topic(name, &request);
+        step.preview = confirmation::preview(&self.session.brokers, &operation)?;
         Ok(())
     }
+}
+
+/// Previews the steps of a stage again if earlier ones may have changed the answer, as when a group falls back to an order that
+/// its topic has just lost. Returns those that give up something that their first preview did not name, with their new preview.
+pub fn recheck<'a>(
+    session: &Session,
+    done: &[Step<'_>],
+    steps: &[Step<'a>],
+) -> Result<Vec<Step<'a>>, Failure> {
+    let changes_topic = |step: &Step<'_>| {
+        step.action == Action::Change && matches!(step.object, Object::InTenant(_, Item::Topic(_)))
+    };
+    let (changed_topics, changed_limits) = (
+        done.iter().any(changes_topic),
+        done.iter().any(|step| is_for_operators(step.object)),
+    );
+    let dependent = steps.iter().filter(|step| match step.object {
+        Object::InTenant(_, Item::Group(_)) => changed_topics,
+        _ => changed_limits && changes_topic(step) && step.changes.contains_key(PARTITIONS),
+    });
+    let dependent = Vec::from_iter(dependent.cloned());
+    let outcomes = try_map(&dependent, |step| {
+        let Some(operation) = session.operation(std::slice::from_ref(step))? else {
+            return Ok(None);
+        };
+        let preview = confirmation::preview(&session.brokers, &operation)
+            .map_err(|error| Failure::new(step.error(&Failure::from(error).message)))?;
+        let is_known = |new: &Consequence| {
+            let mut known = step.preview.consequences.iter();
+            known.any(|old| {
+                (&old.kind, &old.topic, &old.group) == (&new.kind, &new.topic, &new.group)
+            })
+        };
+        let is_worse = !preview.consequences.iter().all(is_known);
+        Ok(is_worse.then(|| Step {
+            preview,
+            ..step.clone()
+        }))
+    })?;
+    Ok(outcomes.into_iter().flatten().collect())
 }

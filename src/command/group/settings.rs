@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::TenantGroup;
 use super::describe::describe;
+use crate::command::confirmation::Confirmation;
 use crate::command::tenant::{TenantConnection, in_tenant};
 use crate::command::topic::changed_settings;
 use crate::escape::escape;
@@ -26,6 +27,8 @@ pub struct SettingsArguments {
     /// Reset this setting to its default. May be repeated.
     #[arg(long = "delete-config", alias = "unset", value_name = "NAME")]
     delete_configs: Vec<String>,
+    #[command(flatten)]
+    confirmation: Confirmation,
     #[command(flatten)]
     owner: TenantConnection,
 }
@@ -63,14 +66,18 @@ pub fn set_paused(
 pub fn settings(arguments: &SettingsArguments, output: &Output) -> Result<(), Failure> {
     let group = &arguments.group;
     let settings = changed_settings(&arguments.configs, &arguments.delete_configs)?;
+    let (brokers, tenant) = (
+        arguments.owner.connection.discover()?,
+        arguments.owner.tenant.as_deref(),
+    );
     let operation = if settings.is_empty() {
-        operations::describe_group_settings(group)
+        in_tenant(operations::describe_group_settings(group), tenant)
     } else {
-        operations::change_group_settings(group, &ChangeGroupSettingsRequest { settings })
+        let change =
+            operations::change_group_settings(group, &ChangeGroupSettingsRequest { settings });
+        (arguments.confirmation).confirm(&brokers, in_tenant(change, tenant), output)?
     };
-    let TenantConnection { tenant, connection } = &arguments.owner;
-    let operation = in_tenant(operation, tenant.as_deref());
-    let response = connection.discover()?.call(&operation.verbatim())?;
+    let response = brokers.call(&operation.verbatim())?;
     output.result(&response, |response| {
         if response.settings.is_empty() {
             let group = escape(group);

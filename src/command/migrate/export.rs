@@ -125,7 +125,9 @@ impl Export {
             .retain(|object, _| !live.contains_key(object));
         let report = Mutex::new(&mut migration.report);
         let plan = snapshot.plan(&session, &declared, false)?;
-        plan.perform(&session, |steps| {
+        // The plan only creates objects, so it gives up nothing.
+        let confirm = |_: &[Step<'_>]| Ok(());
+        plan.perform(&session, confirm, |steps| {
             report_created(
                 steps,
                 &mut report.lock().unwrap_or_else(PoisonError::into_inner),

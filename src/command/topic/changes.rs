@@ -4,25 +4,20 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use corelog_api::topics::{
-    ChangeTopicRequest, DeleteBefore, DeleteMessagesRequest, PreviewDeletionRequest, Topic,
-    TopicDescription,
+    ChangeTopicRequest, DeleteBefore, DeleteMessagesRequest, Topic, TopicDescription,
 };
 use corelog_api::{Verbatim, operations};
 use corelog_cli::shell::ShellCommand;
-use corelog_client::admin::AdminClient;
 use corelog_client::batch::{SlotRange, SlotTable};
 use serde::Serialize;
 
-use crate::command::confirmation::Confirmation;
+use crate::command::confirmation::{Confirmation, show_preview};
 use crate::command::http_client::ConnectionArguments;
 use crate::command::no_such_partition;
-use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Table, cell, optional_cell};
-use crate::units::{counted, format_duration_ms, parse_setting};
-
-const RETENTION: &str = "retention.ms";
+use crate::units::parse_setting;
 
 /// Arguments of `alter`.
 #[derive(Args, Debug)]
@@ -46,7 +41,7 @@ pub struct AlterArguments {
     /// Reset this setting to its default. May be repeated.
     #[arg(long = "delete-config", value_name = "NAME")]
     delete_configs: Vec<String>,
-    /// Validate the change without applying it.
+    /// Validate the change and show its consequences, without applying it.
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -95,37 +90,6 @@ struct Altered {
     dry_run: bool,
 }
 
-/// Describes what `change` would delete, or returns `None` if that is nothing.
-pub fn describe_loss(
-    brokers: &AdminClient,
-    topic: &str,
-    change: &PreviewDeletionRequest,
-) -> Result<Option<String>, Failure> {
-    let preview = brokers.call(&operations::preview_deletion(topic, change))?;
-    Ok(preview.warning)
-}
-
-/// Names the groups that have to finish stored messages within a shorter retention.
-fn note_backlogs(brokers: &AdminClient, topic: &str, retention_ms: u64, output: &Output) {
-    // Without any retention, all stored messages would be deleted.
-    let all = PreviewDeletionRequest {
-        settings: [(RETENTION.to_owned(), Some("0".to_owned()))].into(),
-        offsets: Vec::new(),
-    };
-    // The topic has already been altered, so a failure only costs the warning.
-    let Ok(preview) = brokers.call(&operations::preview_deletion(topic, &all)) else {
-        return;
-    };
-    for behind in preview.groups.iter().chain(&preview.unredriven) {
-        output.note(&format!(
-            "warning: group {} has not processed up to {} of {topic}, which can be deleted within {}",
-            escape(&behind.group),
-            counted(behind.messages, "message"),
-            format_duration_ms(retention_ms)
-        ));
-    }
-}
-
 /// Changes the settings and the partition count of a topic atomically.
 pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure> {
     let topic = &arguments.topic;
@@ -148,69 +112,19 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
         validate_only: dry_run,
     };
 
-    let (mut waits, mut ends_wait) = (false, false);
-    if !request.settings.is_empty() {
-        let change = PreviewDeletionRequest {
-            settings: request.settings.clone(),
-            offsets: Vec::new(),
-        };
-        let preview = brokers.call(&operations::preview_deletion(topic, &change));
-        if let Ok(preview) = &preview {
-            (waits, ends_wait) = (preview.waits, preview.ends_wait);
-        }
-        let loss = || Ok::<_, Failure>(preview?.warning);
-        if !dry_run {
-            arguments.confirmation.ask(loss)?;
-        } else if let Some(loss) = loss()? {
-            output.note(&loss);
-        }
+    let mut operation = operations::change_topic(topic, &request).verbatim();
+    if dry_run {
+        show_preview(&brokers, &operation, output)?;
+    } else {
+        operation = (arguments.confirmation).confirm_with_notes(&brokers, operation, output)?;
     }
+    let changed = brokers.call(&operation)?;
 
-    // Only a warning depends on the description, so a principal that may not read it can still alter the topic.
+    // Only a note depends on the description, so a principal that may not read it can still alter the topic.
     let describe = || brokers.call(&operations::describe_topic(topic));
-    let retention = request.settings.get(RETENTION);
-    let previous_retention_ms = retention.and_then(|_| retention_ms(&brokers, topic));
     let grows = request.partitions.is_some() || !request.move_slots.is_empty();
-    let order = request
-        .settings
-        .get("corelog.order")
-        .and_then(Option::as_deref);
-    let sets_order = order.is_some_and(|order| order != "none");
-    if grows
-        && let Some(warning) = describe()
-            .ok()
-            .and_then(|topic| growth_warning(&topic, sets_order))
-    {
-        output.note(&format!(
-            "{warning}; such records are not stored, and later ones of their keys can overtake them (docs/partitions.md#producers)"
-        ));
-    }
-    let changed = brokers.call(&operations::change_topic(topic, &request).verbatim())?;
-    let new_retention_ms = retention.and_then(|value| match value {
-        Some(value) => parse_retention(value),
-        None => retention_ms(&brokers, topic),
-    });
-    // The broker knows a delay only once a group has read the message, so any stored message may have one.
-    if let Some((previous_ms, new_ms)) = previous_retention_ms.zip(new_retention_ms)
-        && new_ms < previous_ms
-        && !waits
-        && describe().is_ok_and(|topic| has_records(&topic))
-    {
-        output.note(&format!(
-            "the shorter retention also applies to the stored messages of {topic}; any with a delay of more than {} can be \
-             deleted before their delivery (docs/semantics.md#delays-and-retention)",
-            format_duration_ms(new_ms)
-        ));
-        note_backlogs(&brokers, topic, new_ms, output);
-    }
-    if ends_wait {
-        let command = ShellCommand::new("topic alter")
-            .operand(topic)
-            .option("config", "corelog.retention.wait=true");
-        output.note(&format!(
-            "with this change, the retention of {topic} no longer waits for the messages that groups have not finished; to keep waiting, run `{command}`"
-        ));
-    }
+    let order = request.settings.get("corelog.order");
+    let sets_order = order.is_some_and(|order| order.as_ref().is_some_and(|order| order != "none"));
     if (grows || sets_order) && describe().is_ok_and(is_partitioner_undecided) {
         output.note(&format!(
             "the keys of {topic} fit several partitioners, so the next keys choose one; if different clients publish to it, name that of \
@@ -245,25 +159,6 @@ pub fn alter(arguments: &AlterArguments, output: &Output) -> Result<(), Failure>
     })
 }
 
-/// Names the producers that can fail while the topic grows, unless it does not check keys. `sets_order` starts those checks.
-fn growth_warning(topic: &TopicDescription<'_>, sets_order: bool) -> Option<&'static str> {
-    if topic
-        .slots
-        .as_ref()
-        .is_some_and(|slots| !slots.ranges.is_empty())
-    {
-        return Some(
-            "the topic is routed, so every Kafka producer gets INVALID_PARTITIONS (with acks=0, no error) for keys that move, \
-             until it has read the new slot table",
-        );
-    }
-    (topic.placement.is_some() || sets_order).then_some(
-        "running Kafka producers follow this change by themselves, but can get INVALID_PARTITIONS (with acks=0, no error) for keys \
-         that move with a linger.ms above 1 s, a backlog of more than 15 s, or during a failover; so can kafkajs, which does not \
-         refresh its metadata in time",
-    )
-}
-
 /// `None` unless the topic is routed.
 fn slot_of(description: &TopicDescription<'_>, key: &str) -> Option<u32> {
     let slots = description.slots.as_ref()?;
@@ -277,30 +172,6 @@ fn slot_of(description: &TopicDescription<'_>, key: &str) -> Option<u32> {
         ranges.collect(),
     )?;
     table.slot_of(key.as_bytes())
-}
-
-/// The retention in effect, unless the principal may not read it.
-fn retention_ms(brokers: &AdminClient, topic: &str) -> Option<u64> {
-    let settings = brokers
-        .call(&operations::describe_topic_settings(topic))
-        .ok()?
-        .settings;
-    let setting = settings.iter().find(|setting| setting.name == RETENTION)?;
-    parse_retention(&setting.value)
-}
-
-/// A negative retention is unlimited.
-fn parse_retention(value: &str) -> Option<u64> {
-    let retention_ms: i64 = value.parse().ok()?;
-    Some(retention_ms.try_into().unwrap_or(u64::MAX))
-}
-
-fn has_records(topic: &TopicDescription<'_>) -> bool {
-    let mut logs = topic
-        .partition_states
-        .iter()
-        .filter_map(|partition| partition.log.as_ref());
-    logs.any(|log| log.high_watermark > log.log_start_offset)
 }
 
 /// Whether the next keys choose among several partitioners.
@@ -339,16 +210,8 @@ pub fn delete_records(arguments: &DeleteRecordsArguments, output: &Output) -> Re
     let brokers = arguments.connection.discover()?;
     let description = brokers.call(&operations::describe_topic(topic))?;
     let offsets = deletions(arguments, &description)?;
-    let change = PreviewDeletionRequest {
-        settings: BTreeMap::new(),
-        offsets: offsets.clone(),
-    };
-    let loss = || describe_loss(&brokers, topic, &change);
-    arguments.confirmation.ask(loss)?;
-    let results = brokers.list(operations::delete_messages(
-        topic,
-        &DeleteMessagesRequest { offsets },
-    ))?;
+    let deletion = operations::delete_messages(topic, &DeleteMessagesRequest { offsets });
+    let results = brokers.list(arguments.confirmation.confirm(&brokers, deletion, output)?)?;
     let printed = output.list(&results, |results| {
         let rows = results.iter().map(|result| {
             [

@@ -1,7 +1,7 @@
 //! `/v1/groups`: join, heartbeat, leave, list, describe, delete.
 
+pub mod backlog;
 pub mod consequences;
-pub mod deletion;
 pub mod fetch;
 pub mod lag;
 pub mod offsets;
@@ -269,6 +269,7 @@ pub(crate) async fn delete_group(
     query: &TenantQuery,
 ) -> Result<HttpResponse, Problem> {
     context.service = context.service.viewing(query.tenant.as_deref())?;
+    consequences::require_unchanged(context, group).await?;
     context.service.groups().delete(group).await?;
     Ok(HttpResponse::no_content())
 }

@@ -3,10 +3,11 @@
 use corelog_engine::ids::Offset;
 use corelog_engine::operation::DeleteRecords;
 use corelog_engine::tenant::TopicAccess;
+use corelog_net::http::changes::require_counted;
 use corelog_net::http::deletion::{delete_messages_response, validate_deletion};
 use corelog_net::http::single_message::{MessageFormat, MessageQuery, message_response};
 use corelog_net::http::{HttpResponse, Message, Problem};
-use hyper::header::ACCEPT;
+use hyper::header::{ACCEPT, IF_MATCH};
 
 use super::read_one;
 use crate::http::context::{RequestContext, entry_work, offload_if_large};
@@ -17,10 +18,9 @@ pub(crate) async fn delete_messages(
     context: &mut RequestContext,
     topic: &str,
 ) -> Result<HttpResponse, Problem> {
-    let id = context
-        .service
-        .topics()
-        .read_for(TopicAccess::Delete, topic, |topic| topic.id)?;
+    let topics = context.service.topics();
+    let (id, tag) = topics.read_for(TopicAccess::Delete, topic, |topic| (topic.id, topic.tag()))?;
+    require_counted(context.header(IF_MATCH), tag, &format!("topic {topic}"))?;
     let requested = context.parse(validate_deletion).await?;
     let service = &context.service;
     let deletions = requested.iter().map(|(index, before)| {

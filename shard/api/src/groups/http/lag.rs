@@ -237,7 +237,7 @@ async fn net_rate(service: &Service, group: &str, lags: &Lags) -> Option<f64> {
 }
 
 /// Estimates the size of both tiers. Local records that are already uploaded count once.
-pub(super) fn retained_bytes(log: &PartitionDescription) -> u64 {
+pub(crate) fn retained_bytes(log: &PartitionDescription) -> u64 {
     let Some(remote) = log.remote else {
         return log.log_bytes;
     };

@@ -2,25 +2,28 @@
 
 use std::collections::BTreeMap;
 
+use corelog_api::groups::{self as api, PartitionOffset};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
-use corelog_engine::metadata::{GroupType, Isolation};
+use corelog_engine::metadata::{GroupType, Isolation, Topic};
 use corelog_engine::rejection::{DetailedRejection, GroupKind, Rejection};
 use corelog_engine::request::{
     Commit, DescribeGroup, FindOffset, FoundOffset, GroupState, OffsetFetch, OffsetToCommit,
     PartitionDescription,
 };
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
+use corelog_net::http::changes::{Report, require_counted};
 use corelog_net::http::offsets::{commit_response, validate_commit};
 use corelog_net::http::reset::{
     ResetOffset, ResetRequest, ResetTarget, check_consumers, check_source, creation_warning,
-    lease_warning, offset_query, position_warning, reset_out_of_range, reset_response,
-    resolve_target, validate_reset,
+    lease_warning, offset_query, out_of_range, position_warning, reset_out_of_range,
+    reset_response, resolve_target, validate_reset,
 };
 use corelog_net::http::{HttpResponse, Problem, RetainedRange};
 use corelog_runtime::tenants::{collect_yielding, consume_budget};
+use hyper::header::IF_MATCH;
 
+use super::backlog::{Prefixes, count_unprocessed};
 use super::consequences;
-use super::deletion::{Prefixes, count_unprocessed};
 use crate::http::context::{RequestContext, entry_work, offload_if_large};
 use crate::share;
 
@@ -73,7 +76,82 @@ pub(crate) async fn reset_offsets(
     group: &str,
 ) -> Result<HttpResponse, Problem> {
     let request = context.parse(validate_reset).await?;
-    let partitions = partitions_to_reset(context, &request).await?;
+    if let Some(if_match) = context.header(IF_MATCH) {
+        let tag = context.service.topics().read(&request.topic, Topic::tag)?;
+        require_counted(Some(if_match), tag, &format!("topic {}", request.topic))?;
+    }
+    match reset(context, group, &request).await? {
+        Reset::OutOfRange(retained) => {
+            let work = entry_work(retained.len());
+            let encode = move || reset_out_of_range(&request, &retained);
+            Ok(offload_if_large(&context.service, work, encode).await)
+        }
+        Reset::Resolved {
+            offsets,
+            warnings,
+            counted,
+        } => {
+            let (skipped, report) = counted.unzip();
+            let text = report.and_then(|report| report.finish().warning);
+            Ok(reset_response(&request, &offsets, skipped, text, warnings))
+        }
+    }
+}
+
+/// Says what a reset would discard or revive, and replaces a target that moves with the offsets that it has now.
+pub(crate) async fn count_reset(
+    context: &RequestContext,
+    group: &str,
+    body: api::ResetRequest,
+) -> Result<Report, Problem> {
+    let service = &context.service;
+    service.require_group(GroupAccess::Read, group)?;
+    let tag = (service.topics()).read_for(TopicAccess::Read, &body.topic, Topic::tag)?;
+    let request = ResetRequest {
+        dry_run: true,
+        ..validate_reset(body.clone())?
+    };
+    let (offsets, mut report) = match reset(context, group, &request).await? {
+        Reset::OutOfRange(retained) => {
+            return Err(out_of_range(&request.target).with_retained(&retained));
+        }
+        Reset::Resolved {
+            offsets, counted, ..
+        } => (offsets, counted.unwrap_or_default().1),
+    };
+    report.confine_to(tag);
+    if matches!(request.target, ResetTarget::Latest | ResetTarget::TimeMs(_)) {
+        let counted = offsets.iter().map(|target| PartitionOffset {
+            partition: target.partition,
+            offset: target.offset,
+        });
+        report.replace_body(&api::ResetRequest {
+            to: ResetTarget::Offsets(counted.collect()),
+            partitions: None,
+            ..body
+        });
+    }
+    Ok(report)
+}
+
+/// The outcome of a reset or of its dry run.
+enum Reset {
+    /// Nothing was reset, because these partitions do not retain their target.
+    OutOfRange(Vec<RetainedRange>),
+    Resolved {
+        offsets: Vec<ResetOffset>,
+        warnings: Vec<String>,
+        /// In a dry run, the number of skipped messages, and all consequences.
+        counted: Option<(u64, Report)>,
+    },
+}
+
+async fn reset(
+    context: &RequestContext,
+    group: &str,
+    request: &ResetRequest,
+) -> Result<Reset, Problem> {
+    let partitions = partitions_to_reset(context, request).await?;
     context.reserve_offsets(group, partitions.len()).await?;
     let described = context.service.groups().call(group, DescribeGroup).await?;
     let is_share_group = described.group_type == GroupType::Share;
@@ -85,6 +163,13 @@ pub(crate) async fn reset_offsets(
     let positions = match &request.target {
         ResetTarget::Group(source) => {
             Some(find_positions(context, source, &request.topic, &partitions, &mut warnings).await?)
+        }
+        // They are sorted like the partitions.
+        ResetTarget::Offsets(offsets) => {
+            let given = offsets
+                .iter()
+                .map(|entry| found_at(Some(Offset(entry.offset))));
+            Some(given.collect())
         }
         _ => None,
     };
@@ -98,7 +183,7 @@ pub(crate) async fn reset_offsets(
     }
     let found = match positions {
         Some(positions) => positions,
-        None => find_offsets(context, &request, &partitions).await?,
+        None => find_offsets(context, request, &partitions).await?,
     };
     if let ResetTarget::Group(source) = &request.target {
         let is_retained = |(found, log): &(&Option<FoundOffset>, &PartitionDescription)| {
@@ -123,9 +208,7 @@ pub(crate) async fn reset_offsets(
         }
     }
     if !retained.is_empty() {
-        let work = entry_work(retained.len());
-        let encode = move || reset_out_of_range(&request, &retained);
-        return Ok(offload_if_large(&context.service, work, encode).await);
+        return Ok(Reset::OutOfRange(retained));
     }
     let previous = if is_share_group || request.share {
         let (previous, leased) =
@@ -146,22 +229,20 @@ pub(crate) async fn reset_offsets(
         offset: offset.get(),
     };
     let offsets: Vec<ResetOffset> = targets.iter().map(to_reset_offset).collect();
-    let (skipped, consequences) = if request.dry_run {
+    let counted = if request.dry_run {
         let service = &context.service;
         let prefixes = passed_prefixes(&targets, &log_state);
         let skipped = count_unprocessed(service, group, &prefixes).await?;
-        let text = consequences::of_reset(service, (group, &request.topic), &targets, skipped);
-        (Some(skipped), text.await)
+        let report = consequences::of_reset(service, (group, &request.topic), &targets, skipped);
+        Some((skipped, report.await))
     } else {
-        (None, None)
+        None
     };
-    Ok(reset_response(
-        &request,
-        &offsets,
-        skipped,
-        consequences,
+    Ok(Reset::Resolved {
+        offsets,
         warnings,
-    ))
+        counted,
+    })
 }
 
 /// The part of each log below its target.
@@ -247,14 +328,17 @@ async fn find_positions(
         );
         return Err(Problem::rejected(Rejection::GroupIdNotFound).with_detail(detail));
     }
-    let found = |partition| {
-        Some(FoundOffset {
-            offset: positions.get(partition).copied(),
-            timestamp_ms: None,
-            leader_epoch: None,
-        })
-    };
+    let found = |partition| found_at(positions.get(partition).copied());
     Ok(partitions.iter().map(found).collect())
+}
+
+/// A position that was not looked up in the log.
+const fn found_at(offset: Option<Offset>) -> Option<FoundOffset> {
+    Some(FoundOffset {
+        offset,
+        timestamp_ms: None,
+        leader_epoch: None,
+    })
 }
 
 async fn previous_offsets(

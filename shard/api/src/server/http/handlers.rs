@@ -5,6 +5,7 @@
 
 use corelog_net::http::{HttpResponse, Problem, openapi_response, options_response};
 
+pub(super) use crate::changes::http::*;
 pub(super) use crate::cluster::http::config::*;
 pub(super) use crate::cluster::http::drives::*;
 pub(super) use crate::cluster::http::health::*;
@@ -15,8 +16,6 @@ pub(super) use crate::definitions::http::*;
 pub(super) use crate::fetch::http::messages::*;
 pub(super) use crate::fetch::http::search::*;
 pub(super) use crate::fetch::http::*;
-pub(super) use crate::groups::http::consequences::*;
-pub(super) use crate::groups::http::deletion::*;
 pub(super) use crate::groups::http::fetch::*;
 pub(super) use crate::groups::http::offsets::*;
 pub(super) use crate::groups::http::*;

@@ -1,44 +1,100 @@
-//! `POST /v1/topics/{topic}/messages:preview-deletion`: what a change would delete, and which groups still need it.
+//! Counts the messages that a change of a topic would delete at once, and the groups that still need them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use corelog_api::topics::{DeletionPreview, UnprocessedMessages};
-use corelog_engine::controller::TopicChange;
+use corelog_api::topics::{ChangeTopicRequest, DeletionPreview, UnprocessedMessages};
+use corelog_engine::controller::{TopicChange, TopicPlan};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{Isolation, OffsetQuery, TopicSettings};
+use corelog_engine::metadata::{Isolation, OffsetQuery, TopicSettings, TopicTag};
 use corelog_engine::operation::ToLeader;
 use corelog_engine::partition::query::FindAppendedBefore;
-use corelog_engine::rejection::Rejection;
+use corelog_engine::rejection::DetailedRejection;
 use corelog_engine::request::{FindOffset, GroupListing, PartitionDescription};
 use corelog_engine::share::{ShareStatus, SubscriptionKind};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
-use corelog_net::http::deletion::{
-    PreviewedChange, deletion_preview_response, validate_deletion_preview,
-};
-use corelog_net::http::{HttpResponse, Problem};
+use corelog_net::http::Problem;
+use corelog_net::http::changes::Scope;
 use corelog_net::text::counted;
 use corelog_runtime::tenants::consume_budget;
 use corelog_tuning::quantity::Unit;
 
-use super::lag::{combine, retained_bytes};
+use crate::groups::http::backlog::{Prefixes, count_unprocessed};
+use crate::groups::http::lag::retained_bytes;
 use crate::groups::service::lag::Lag;
 use crate::groups::service::work::Work;
 use crate::http::context::RequestContext;
 use crate::service::Service;
 
 /// Maximum number of groups that are examined, because each costs a request to its coordinator and its retry logs.
-const GROUPS_MAX: usize = 100;
+pub(super) const GROUPS_MAX: usize = 100;
 
 /// Maximum number of groups that the warning names.
 const NAMED_GROUPS_MAX: usize = 5;
 
-/// The part of each partition that would be deleted, as a log that ends at the first offset that remains.
-pub(super) type Prefixes = BTreeMap<PartitionId, PartitionDescription>;
+/// The topic of a change, as it is now.
+pub(super) struct Subject {
+    /// The name in the request, which may include the tenant.
+    pub given_name: String,
+    pub id: TopicId,
+    pub tenant: String,
+    pub name: String,
+    pub settings: TopicSettings,
+    pub tag: TopicTag,
+    pub checks_keys: bool,
+    partitions: u32,
+}
+
+impl Subject {
+    pub(super) fn find(
+        service: &Service,
+        access: TopicAccess,
+        name: &str,
+    ) -> Result<Self, DetailedRejection> {
+        service.topics().read_for(access, name, |topic| Self {
+            given_name: name.to_owned(),
+            id: topic.id,
+            tenant: topic.tenant.clone(),
+            name: topic.name.clone(),
+            settings: topic.settings.clone(),
+            tag: topic.tag(),
+            checks_keys: topic.checked_hashes().is_some(),
+            partitions: topic.partition_count(),
+        })
+    }
+
+    /// Has the controller authorize, validate and plan a change.
+    pub(super) async fn plan(
+        &self,
+        service: &Service,
+        request: ChangeTopicRequest,
+    ) -> Result<TopicPlan, DetailedRejection> {
+        let change = TopicChange {
+            topic: self.id,
+            settings: Vec::from_iter(request.settings),
+            partitions: request.partitions,
+            moved_slots: request.move_slots,
+            validate_only: true,
+            ..TopicChange::default()
+        };
+        service.topics().alter(change).await
+    }
+
+    pub(super) fn scope<'a>(&'a self, group: Option<&'a str>) -> Scope<'a> {
+        let topic = Some(self.given_name.as_str());
+        Scope { topic, group }
+    }
+
+    fn partitions(&self) -> impl Iterator<Item = PartitionId> {
+        let topic = self.id;
+        let indexes = (0..self.partitions).map(PartitionIndex);
+        indexes.map(move |partition| PartitionId { topic, partition })
+    }
+}
 
 /// Which messages of a partition a change deletes.
-enum Extent {
+pub(super) enum Extent {
     /// All, and the copies that share groups keep of messages that retention has deleted.
     Topic,
     All,
@@ -53,8 +109,8 @@ enum Extent {
 }
 
 /// Whether `retention.ms` waits for groups after a change.
-#[derive(Clone, Copy)]
-enum Wait {
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Wait {
     Continues,
     Ends,
     None,
@@ -62,7 +118,11 @@ enum Wait {
 
 impl Extent {
     /// `None` if the new settings keep everything that the old ones keep.
-    fn of_settings(old: &TopicSettings, new: &TopicSettings, lag: Lag<'_>) -> Option<Self> {
+    pub(super) fn of_settings(
+        old: &TopicSettings,
+        new: &TopicSettings,
+        lag: Lag<'_>,
+    ) -> Option<Self> {
         if new.is_compacted() && !old.is_compacted() {
             return Some(Self::All);
         }
@@ -140,48 +200,28 @@ fn scale(amount: u64, part: u64, whole: u64) -> u64 {
     (u128::from(amount) * u128::from(part)).div_ceil(whole.max(1).into()) as u64
 }
 
-/// Estimates what a change would delete. It needs the same permission as the change.
-pub(crate) async fn preview_deletion(
-    context: &mut RequestContext,
-    topic: &str,
-) -> Result<HttpResponse, Problem> {
-    let change = context.parse(validate_deletion_preview).await?;
-    let service = &context.service;
-    let access = match change {
-        PreviewedChange::Settings(_) => TopicAccess::AlterConfigs,
-        PreviewedChange::DeleteTopic | PreviewedChange::DeleteMessages(_) => TopicAccess::Delete,
-    };
-    let (id, tenant, name, count, settings) =
-        service.topics().read_for(access, topic, |found| {
-            (
-                found.id,
-                found.tenant.clone(),
-                found.name.clone(),
-                found.partition_count(),
-                found.settings.clone(),
-            )
-        })?;
+/// Estimates what a change would delete.
+pub(super) async fn count(
+    context: &RequestContext,
+    topic: &Subject,
+    extent: &Extent,
+) -> Result<DeletionPreview, Problem> {
     let mut preview = DeletionPreview::default();
-    let Some(extent) = extent_of(service, id, &settings, change).await? else {
-        return Ok(deletion_preview_response(&preview));
-    };
-    context.reserve_entries(3 * count as usize).await?;
-    let partitions = (0..count).map(|index| PartitionId {
-        topic: id,
-        partition: PartitionIndex(index),
-    });
-    let partitions = Vec::from_iter(partitions.filter(|id| extent.affects(*id)));
-    let prefixes = measure(context, &extent, &partitions, &mut preview).await;
-    if let Extent::Beyond { wait, .. } = &extent {
+    context
+        .reserve_entries(3 * topic.partitions as usize)
+        .await?;
+    let partitions = Vec::from_iter(topic.partitions().filter(|id| extent.affects(*id)));
+    let prefixes = measure(context, extent, &partitions, &mut preview).await;
+    if let Extent::Beyond { wait, .. } = extent {
         preview.ends_wait = matches!(wait, Wait::Ends);
         preview.waits = matches!(wait, Wait::Continues);
     }
     let mut purged_work = String::new();
     if !prefixes.is_empty() && !extent.spares_unfinished() {
-        let owner = service.viewing(Some(&tenant))?;
-        add_groups(&owner, &name, &prefixes, &mut preview).await;
+        let owner = context.service.viewing(Some(&topic.tenant))?;
+        add_groups(&owner, &topic.name, &prefixes, &mut preview).await;
         match extent {
-            Extent::Topic => add_orphaned(&owner, id, &mut preview).await,
+            Extent::Topic => add_orphaned(&owner, topic.id, &mut preview).await,
             Extent::Below(_) => {
                 for behind in preview.groups.iter().take(NAMED_GROUPS_MAX) {
                     purged_work += &describe_purged_work(&owner, &behind.group, &prefixes).await;
@@ -189,10 +229,45 @@ pub(crate) async fn preview_deletion(
             }
             Extent::All | Extent::Beyond { .. } => {}
         }
-        add_dead_letters(&owner, &name, &mut preview).await;
+        add_dead_letters(&owner, &topic.name, &mut preview).await;
     }
-    preview.warning = describe_loss(topic, &extent, &preview).map(|loss| loss + &purged_work);
-    Ok(deletion_preview_response(&preview))
+    preview.warning =
+        describe_loss(&topic.given_name, extent, &preview).map(|loss| loss + &purged_work);
+    Ok(preview)
+}
+
+/// False only if every partition of the topic is known to be empty.
+pub(super) async fn may_have_messages(context: &RequestContext, topic: &Subject) -> bool {
+    let service = &context.service;
+    let partitions = Vec::from_iter(topic.partitions());
+    if !service.permits_topic(TopicAccess::Describe, topic.id)
+        || context.reserve_entries(partitions.len()).await.is_err()
+    {
+        return true;
+    }
+    let logs = service.partitions().describe(&partitions).await;
+    !logs
+        .iter()
+        .all(|log| log.is_ok_and(|log| length(&log) == 0))
+}
+
+/// The messages in `partitions` that are older than `age_ms` and that a group has not processed. `None` if that is unknown.
+pub(super) async fn count_expired(
+    context: &RequestContext,
+    group: &str,
+    partitions: &[PartitionId],
+    age_ms: u64,
+) -> Option<u64> {
+    let extent = Extent::Beyond {
+        age_ms: Some(age_ms),
+        bytes: None,
+        drops_remote_tier: false,
+        wait: Wait::Ends,
+    };
+    let mut preview = DeletionPreview::default();
+    let prefixes = measure(context, &extent, partitions, &mut preview).await;
+    let count = count_unprocessed(&context.service, group, &prefixes).await;
+    count.ok().filter(|_| preview.unavailable_partitions == 0)
 }
 
 /// `None` if nothing would be deleted.
@@ -291,28 +366,6 @@ async fn describe_purged_work(service: &Service, group: &str, prefixes: &Prefixe
     text
 }
 
-/// `None` if the change deletes nothing.
-async fn extent_of(
-    service: &Service,
-    topic: TopicId,
-    current: &TopicSettings,
-    change: PreviewedChange,
-) -> Result<Option<Extent>, Problem> {
-    let settings = match change {
-        PreviewedChange::DeleteTopic => return Ok(Some(Extent::Topic)),
-        PreviewedChange::DeleteMessages(offsets) => return Ok(Some(Extent::Below(offsets))),
-        PreviewedChange::Settings(settings) => settings,
-    };
-    let change = TopicChange {
-        topic,
-        settings,
-        validate_only: true,
-        ..TopicChange::default()
-    };
-    let plan = service.topics().alter(change).await?;
-    Ok(Extent::of_settings(current, &plan.settings, service.lag()))
-}
-
 /// Finds what would be deleted of each partition, and adds its size to `preview`.
 async fn measure(
     context: &RequestContext,
@@ -386,13 +439,8 @@ async fn find_expired(
     ends.collect()
 }
 
-/// Adds the groups that have not processed all of `prefixes`.
-async fn add_groups(
-    service: &Service,
-    topic: &str,
-    prefixes: &Prefixes,
-    preview: &mut DeletionPreview,
-) {
+/// The groups of the viewed tenant that may read `topic`, and whether those are all.
+pub(super) async fn readers(service: &Service, topic: &str) -> (Vec<String>, bool) {
     let mut readers = Vec::new();
     let mut is_complete = service.permits(Action::ListGroups);
     let visit = async |listing: GroupListing| {
@@ -408,7 +456,18 @@ async fn add_groups(
         ControlFlow::Continue(())
     };
     let listed = service.groups().list("", visit).await;
-    preview.has_unknown_groups = !is_complete || listed.is_err();
+    (readers, is_complete && listed.is_ok())
+}
+
+/// Adds the groups that have not processed all of `prefixes`.
+async fn add_groups(
+    service: &Service,
+    topic: &str,
+    prefixes: &Prefixes,
+    preview: &mut DeletionPreview,
+) {
+    let (readers, is_complete) = readers(service, topic).await;
+    preview.has_unknown_groups = !is_complete;
     for group in readers {
         match count_unprocessed(service, &group, prefixes).await {
             Ok(0) => {}
@@ -456,29 +515,4 @@ async fn add_orphaned(service: &Service, topic: TopicId, preview: &mut DeletionP
                 .push(UnprocessedMessages { group, messages });
         }
     }
-}
-
-/// The lag of the group if the partitions ended with their prefixes.
-pub(super) async fn count_unprocessed(
-    service: &Service,
-    group: &str,
-    prefixes: &Prefixes,
-) -> Result<u64, Rejection> {
-    let mut positions = service.offsets().positions(group).await?;
-    let tenant = service.viewed_tenant_id();
-    let shares = service.lag().share_statuses(tenant, group).await;
-    for partition in shares.keys() {
-        positions.entry(*partition).or_default();
-    }
-    positions.retain(|id, _| prefixes.contains_key(id));
-    let logs = positions.keys().map(|id| Ok(prefixes[id]));
-    let mut total = 0;
-    for lag in combine(&positions, &shares, logs).into_values() {
-        let stats = lag.stats?;
-        // The unfinished messages of a share group may lie beyond the prefix, or below the log start.
-        let first = lag.committed.unwrap_or(Offset::ZERO).get();
-        let span = stats.high_watermark.get().saturating_sub(first);
-        total += lag.records(&stats).min(span);
-    }
-    Ok(total)
 }
