@@ -114,7 +114,13 @@ pub fn parse_body<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> 
     deserialize(body)
 }
 
+/// Editors on Windows begin a file with a byte order mark, which RFC 8259 lets a parser ignore.
+fn without_mark(body: &[u8]) -> &[u8] {
+    body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body)
+}
+
 fn deserialize<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Problem> {
+    let body = without_mark(body);
     let is_empty = body.trim_ascii().is_empty();
     let body = if is_empty { b"{}".as_slice() } else { body };
     serde_json::from_slice(body).map_err(|error| Problem::invalid(error.to_string()))
@@ -169,11 +175,11 @@ impl<'a> Container<'a> {
 
 /// Returns [`JsonBody::memory_bytes`].
 fn check_limits(body: &[u8]) -> Result<usize, Problem> {
-    let mut rest = body.trim_ascii_start();
+    let mut rest = without_mark(body).trim_ascii_start();
     // serde would also accept a struct written as an array of its fields.
     if rest.first().is_some_and(|byte| *byte != b'{') {
         return Err(Problem::invalid(
-            "line 1: request body must be a JSON object; send a raw payload as application/octet-stream",
+            "line 1: request body must be a JSON object in UTF-8; send a raw payload as application/octet-stream",
         ));
     }
     let mut open = [Container::default(); DEPTH_MAX + 1];

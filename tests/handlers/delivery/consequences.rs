@@ -1,5 +1,7 @@
 //! What a deletion, a reset or a purge says that it would discard or revive, and the workers that prevent a deletion.
 
+mod previews;
+
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;

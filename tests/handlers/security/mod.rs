@@ -9,6 +9,7 @@ mod latency;
 mod metrics;
 mod native_client;
 mod pipelining;
+mod previews;
 mod quotas;
 mod schemas;
 mod tls;

@@ -8,6 +8,7 @@ mod kafka;
 mod http;
 mod http_worker;
 mod growth;
+mod questions;
 mod removal;
 mod dead_letters;
 mod subscriptions;

@@ -91,6 +91,8 @@ impl Resources {
             "tenant" => TENANT.into(),
             "user" => VICTIM.into(),
             "name" if route.label == "validate_topic" => topic_name('v'),
+            "method" => "DELETE".into(),
+            "path" => format!("/v1/topics/{}", self.topic),
             "host" => "*".into(),
             "password_hashes" => {
                 let (bits, key) =

@@ -8,6 +8,43 @@ use serde_json::json;
 use super::Needs::{Acls, Admin, Listing, Login, Nothing, Operator};
 use super::{Call, Case, PAYLOAD, Target};
 
+/// The routes whose preview depends on the state of the cluster.
+const COUNTED: [&str; 13] = [
+    "change_config",
+    "change_group_settings",
+    "change_quota_rule",
+    "change_quotas",
+    "change_tenant",
+    "change_topic",
+    "change_user",
+    "delete_group",
+    "delete_messages",
+    "delete_topic",
+    "delete_user",
+    "reset_offsets",
+    "restore_user",
+];
+
+/// The preview of the route's request, which needs the same permission.
+pub(super) fn preview(route: &RouteSpec, target: &Target) -> Option<Case> {
+    let Case {
+        needs,
+        call: Call::Http(method, path, body),
+        ..
+    } = COUNTED
+        .contains(&route.label)
+        .then(|| case(route, target))?
+    else {
+        return None;
+    };
+    let request = json!({ "method": method, "path": path, "body": body });
+    Some(Case {
+        name: "preview_change",
+        needs,
+        call: Call::Http("POST", "/v1/changes:preview".into(), request),
+    })
+}
+
 pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
     let offsets = json!([{ "partition": 0, "offset": 2 }]);
     let acl =
@@ -19,6 +56,8 @@ pub(super) fn case(route: &RouteSpec, target: &Target) -> Case {
         "get_openapi" | "whoami" | "list_permissions" => (Login, Null),
         // Its entries need two permissions, which `delivery::attention` checks.
         "list_findings" => (Login, Null),
+        // It needs the permission of the change, which `preview` checks.
+        "preview_change" => (Login, json!({ "method": "POST", "path": "/v1/topics" })),
         "list_topics" | "list_topic_usage" => (Listing(("topic", "describe")), Null),
         "create_topic" => (
             Acls(&[("topic", "create")]),

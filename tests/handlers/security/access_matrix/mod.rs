@@ -373,7 +373,12 @@ impl Target {
         let kafka = API_VERSIONS
             .iter()
             .flat_map(|row| kafka_cases::cases(row.api, self));
-        kafka
+        // A preview precedes its change, which may delete what it counts.
+        let previews = ROUTES
+            .iter()
+            .filter_map(|route| http_cases::preview(route, self));
+        previews
+            .chain(kafka)
             .chain(ROUTES.iter().map(|route| http_cases::case(route, self)))
             .collect()
     }

@@ -1,0 +1,67 @@
+//! The questions that commands and `apply` ask before they give up work.
+
+use serde_json::json;
+
+use super::Fixture;
+
+/// Runs a shell script without a terminal, and returns what it has printed, with its exit code at the end.
+fn attempt(fixture: &Fixture, script: &str) -> String {
+    let script = format!("set +e; {{ {script}\n}} 2>&1; echo status $?");
+    crate::readme::run(&script, &fixture.cluster.addresses().join(","))
+}
+
+#[track_caller]
+fn assert_prints(fixture: &Fixture, script: &str, status: u8, expected: &str) {
+    let output = attempt(fixture, script);
+    let has_status = output.ends_with(&format!("status {status}\n"));
+    assert!(
+        has_status && output.contains(expected),
+        "{script}: {output}"
+    );
+}
+
+fn apply(declarations: &str) -> String {
+    format!("printf '[tenants.default]\\n{declarations}\\n' | corelog apply -")
+}
+
+#[test]
+fn commands_and_apply_ask_the_same_question() {
+    let fixture = &Fixture::standalone();
+    fixture.create_topic("t", 1, json!({}));
+    fixture.publish("t", &[("a", "1"), ("b", "2")]);
+    assert_prints(
+        fixture,
+        "corelog group reset g -t t --to earliest",
+        0,
+        "offsets were reset",
+    );
+
+    let backlog = "has not processed up to 2 messages of topic t";
+    let release = "corelog group settings g -c corelog.retention.wait=false";
+    for command in [
+        release,
+        "corelog topic alter t -c corelog.retention.wait=false",
+        &apply("groups.g.corelog.retention.wait = false"),
+        &apply("topics.t.corelog.retention.wait = false"),
+    ] {
+        assert_prints(fixture, command, 1, backlog);
+        assert_prints(fixture, command, 1, "pass --yes");
+    }
+    assert_eq!(fixture.get("/v1/groups/g/settings")["settings"], json!({}));
+    assert_eq!(fixture.get("/v1/topics/t")["settings"], json!({}));
+
+    // Growth stops a person, but not a script.
+    let overtaken = "can overtake up to 2 messages that group g has not processed";
+    let on_terminal = "echo n | script -qec \"$0 topic alter t -p 2\" /dev/null";
+    assert_prints(fixture, on_terminal, 1, overtaken);
+    assert_prints(fixture, "corelog topic alter t -p 2", 0, overtaken);
+    assert_prints(fixture, &apply("topics.t.partitions = 3"), 0, overtaken);
+    assert_eq!(fixture.get("/v1/topics/t")["partitions"], 3);
+
+    assert_prints(
+        fixture,
+        &format!("{release} --yes"),
+        0,
+        "corelog.retention.wait",
+    );
+}
