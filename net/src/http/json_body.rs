@@ -57,6 +57,7 @@ pub(super) fn string_bytes_max(parent: &[u8], field: &[u8]) -> Option<usize> {
         (b"settings", _) => Some(SETTING_VALUE_BYTES_MAX),
         (b"", b"path") => Some(PATH_BYTES_MAX + QUERY_BYTES_MAX),
         (b"headers", _)
+        | (_, b"cursor")
         | (_, b"payload" | b"payload_base64" | b"message_key" | b"message_key_base64")
         | (_, b"value" | b"value_base64" | b"error" | b"metadata" | b"page_token" | b"password") => {
             None

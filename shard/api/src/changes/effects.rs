@@ -123,7 +123,7 @@ pub(super) const fn of_group_setting(setting: GroupSetting) -> Effect {
 pub(super) const fn of_cluster_setting(setting: ClusterSetting) -> Effect {
     use ClusterSetting::*;
     match setting {
-        GroupsPerCoreMax => Effect::Limit,
+        GroupsPerCoreMax | OffsetsPerGroupMax => Effect::Limit,
         // A topic keeps the defaults with which it was created.
         AutoCreateTopics
         | DefaultPartitions
@@ -141,8 +141,7 @@ pub(super) const fn of_cluster_setting(setting: ClusterSetting) -> Effect {
         | PartitionsPerTopicMax
         | PartitionsPerBrokerMax
         | MetadataBytesMax
-        | MembersPerGroupMax
-        | OffsetsPerGroupMax => Effect::None,
+        | MembersPerGroupMax => Effect::None,
         // These concern the requests in flight, and objects to which no message refers.
         GroupSessionTimeoutMs
         | ControlLeaseMs
@@ -173,10 +172,10 @@ pub(super) const fn of_cluster_setting(setting: ClusterSetting) -> Effect {
 pub(super) const fn of_quota(quota: Quota) -> Effect {
     use Quota::*;
     match quota {
-        StoredBytes | TieredBytes | PayloadBytes | Groups => Effect::Limit,
+        StoredBytes | TieredBytes | PayloadBytes => Effect::Limit,
         // These only delay or refuse requests.
         IngressMessagesPerS | IngressBytesPerS | EgressBytesPerS | RequestCpuPercent
-        | ProducerIdsPerS | BurstMs | Partitions | Connections | InFlightRequests
+        | ProducerIdsPerS | BurstMs | Partitions | Groups | Connections | InFlightRequests
         | UploadBytesPerS | DownloadBytesPerS => Effect::None,
     }
 }

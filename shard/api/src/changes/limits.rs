@@ -61,7 +61,7 @@ pub(super) async fn of_config(
     Ok(of_reached(context, reached).await)
 }
 
-/// The tenants that have groups, unless the whole cluster has fewer than `limit`.
+/// The tenants that have groups, unless `limit` is on their number and the whole cluster has fewer.
 async fn with_groups(
     service: &Service,
     setting: ClusterSetting,
@@ -74,8 +74,9 @@ async fn with_groups(
         count += groups.len();
         tenants.extend(groups.into_iter().map(|(tenant, _)| tenant));
     }
+    let is_reached = setting != ClusterSetting::GroupsPerCoreMax || count >= limit;
     let reached = service.tenants().list(|tenant| {
-        (count >= limit && tenants.contains(&tenant.id)).then(|| Reached {
+        (is_reached && tenants.contains(&tenant.id)).then(|| Reached {
             tenant: tenant.name.clone(),
             limit: setting.name(),
         })

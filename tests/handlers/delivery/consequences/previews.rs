@@ -7,7 +7,6 @@ use corelog_engine::metadata::settings::{ClusterSetting, Domain, GroupSetting, S
 use corelog_harness::wait;
 use corelog_net::http::ROUTES;
 use corelog_steps::delivery::payloads;
-use corelog_steps::deployment::TestBroker;
 use serde_json::Value::Null;
 use serde_json::{Value, json};
 
