@@ -54,7 +54,7 @@ type Entry = WithDecoded<Verbatim<DeadLetter>>;
 /// Subcommands of `dlq`.
 #[derive(Debug, Subcommand)]
 pub enum DlqCommand {
-    /// List dead letters.
+    /// List dead letters, the waiting ones first.
     #[command(visible_alias = "ls")]
     List(ListArguments),
     /// Show the values, headers and failed attempts of dead letters.
@@ -290,7 +290,7 @@ fn list(arguments: &ListArguments, output: &Output) -> Result<(), Failure> {
     )
 }
 
-/// The dead letters to print, which are loaded one page at a time.
+/// The dead letters to print, which are loaded one page at a time. The open ones come first.
 fn dead_letters<'a>(
     brokers: &'a AdminClient,
     group: &str,
@@ -298,11 +298,17 @@ fn dead_letters<'a>(
     printed: &Printed,
     output: Output,
 ) -> Result<impl Iterator<Item = Result<Entry, AdminError>> + use<'a>, AdminError> {
-    let keys = printed.filter.keys(brokers, group, topic)?.into_iter();
-    let listings = Vec::from_iter(keys.map(|key| {
-        let query = DeadLetterQuery::from(printed.filter.selection(topic, key));
-        operations::list_dead_letters(group, &query)
-    }));
+    let keys = printed.filter.keys(brokers, group, topic)?;
+    let mut listings = Vec::new();
+    for is_open in [true, false] {
+        for key in &keys {
+            let query = DeadLetterQuery {
+                open: Some(is_open),
+                ..printed.filter.selection(topic, key.clone()).into()
+            };
+            listings.push(operations::list_dead_letters(group, &query));
+        }
+    }
     let pages = listings
         .into_iter()
         .flat_map(|listing| brokers.pages(listing));

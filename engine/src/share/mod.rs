@@ -25,6 +25,7 @@
 
 mod request;
 mod inspection;
+mod paused;
 mod message;
 mod operation;
 mod receipt;
@@ -48,5 +49,6 @@ pub use message::{
 };
 pub use operation::*;
 pub use partition::SharePartition;
+pub use paused::{KeyState, PausedKey};
 pub use receipt::{RECEIPT_BYTES, Receipt};
 pub use request::*;

@@ -21,10 +21,10 @@ use crate::time::Monotonic;
 /// Longest error text of a failure, in bytes.
 pub const ERROR_BYTES_MAX: usize = 1_024;
 
-/// The length to which a [`PausedKey`] truncates its key, in bytes.
+/// The length to which a [`super::PausedKey`] truncates its key, in bytes.
 pub const LISTED_KEY_BYTES_MAX: usize = 256;
 
-/// The length to which a [`PausedKey`] truncates its error text, in bytes.
+/// The length to which a [`super::PausedKey`] truncates its error text, in bytes.
 pub const LISTED_ERROR_BYTES_MAX: usize = 128;
 
 /// Identifies the messages that one fetch leased from one retry log. Never reused in that log.
@@ -700,57 +700,6 @@ pub struct RedriveProgress {
     /// they were read.
     #[n(5)]
     pub expired: BTreeMap<PartitionIndex, u64>,
-}
-
-/// A key or partition that is blocked by a failed, delayed or lost message, or a key that is held for an earlier partition.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
-pub struct PausedKey {
-    /// The key of the failed message. A long key is truncated.
-    #[n(0)]
-    pub key: Option<ByteVec>,
-    /// The offset of the failed message.
-    #[n(1)]
-    pub offset: Offset,
-    /// When the pause began, in milliseconds since the Unix epoch.
-    #[n(2)]
-    pub since_ms: u64,
-    /// The number of attempts. If it is 0, the message has not failed, and the fields that describe its error are unused.
-    #[n(3)]
-    pub attempts: u32,
-    /// The class of the last error.
-    #[n(4)]
-    pub error_class: ErrorClass,
-    /// The beginning of the last error text.
-    #[n(5)]
-    pub error: String,
-    /// The number of messages known to wait behind the failed one.
-    #[n(6)]
-    pub waiting: u64,
-    /// The time of the next attempt, or `None` if the message was dead-lettered.
-    #[n(7)]
-    pub retry_at_ms: Option<u64>,
-    /// For a held key, its oldest unfinished message in an earlier partition. The message at `offset` has then not been
-    /// delivered, and the fields that describe its failure are unused.
-    #[n(8)]
-    pub waits_for: Option<SourcePosition>,
-    /// For a gap, the number of messages from `offset` that were deleted before the group had a copy.
-    #[n(9)]
-    pub lost: u64,
-    /// For the gap of a key, the offset of the last of them.
-    #[n(10)]
-    pub last_lost: Option<Offset>,
-}
-
-impl PausedKey {
-    /// The entry for a message that has not failed.
-    pub(super) fn new(key: Option<ByteVec>, offset: u64, since_ms: u64) -> Self {
-        Self {
-            key,
-            offset: Offset(offset),
-            since_ms,
-            ..Self::default()
-        }
-    }
 }
 
 impl ShareStatus {

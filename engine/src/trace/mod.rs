@@ -22,7 +22,7 @@ use crate::metadata::Isolation;
 use crate::share::{Contract, DeadLetterState, FailedAttempt, History, Inspection, SourcePosition};
 
 pub use decision::decide;
-pub use waits::{KeyState, Wait};
+pub use waits::Wait;
 
 /// A traced message.
 #[derive(Clone, Debug)]

@@ -1,66 +1,7 @@
 //! Why messages are not delivered although a worker is free. Traces, descriptions of groups and findings all take their reasons
 //! and remedies from here.
 
-use crate::share::{PausedKey, SourcePosition, Stall};
-
-/// Why a listed key or partition waits. Times are milliseconds since the Unix epoch.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum KeyState {
-    /// Its message has failed, and will be retried.
-    Retrying {
-        /// The time of the next attempt.
-        due_ms: u64,
-    },
-    /// Its message was dead-lettered, and waits for a redrive or a skip.
-    DeadLettered,
-    /// The producer has delayed its message.
-    Delayed {
-        /// The delivery time.
-        due_ms: u64,
-    },
-    /// It has an unfinished message in an earlier partition.
-    Held {
-        /// That message.
-        waits_for: SourcePosition,
-        /// Its delivery time, if it is known to be delayed.
-        due_ms: Option<u64>,
-    },
-    /// Its next messages were deleted before the group had a copy.
-    Lost {
-        /// Their number.
-        messages: u64,
-    },
-}
-
-impl KeyState {
-    /// The state that these fields of a listed [`PausedKey`] encode, between brokers and over HTTP.
-    pub const fn decode(
-        attempts: u32,
-        retry_at_ms: Option<u64>,
-        waits_for: Option<SourcePosition>,
-        lost: u64,
-    ) -> Self {
-        match (waits_for, retry_at_ms) {
-            (Some(waits_for), due_ms) => Self::Held { waits_for, due_ms },
-            (None, _) if lost > 0 => Self::Lost { messages: lost },
-            (None, None) => Self::DeadLettered,
-            (None, Some(due_ms)) if attempts == 0 => Self::Delayed { due_ms },
-            (None, Some(due_ms)) => Self::Retrying { due_ms },
-        }
-    }
-
-    /// Whether the listed message has failed, so that the entry describes an error.
-    pub const fn has_failed(self) -> bool {
-        matches!(self, Self::Retrying { .. } | Self::DeadLettered)
-    }
-}
-
-impl PausedKey {
-    /// Why the key waits. Only the entries that [`crate::share::ListPaused`] returns have the time that this depends on.
-    pub const fn state(&self) -> KeyState {
-        KeyState::decode(self.attempts, self.retry_at_ms, self.waits_for, self.lost)
-    }
-}
+use crate::share::Stall;
 
 /// What keeps messages from a free worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

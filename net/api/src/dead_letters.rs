@@ -106,6 +106,9 @@ macro_rules! with_selection {
 with_selection! {
     #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
     pub struct DeadLetterQuery {
+        /// If true, only those that are `waiting`, `obsolete` or of unknown status. If false, only the others.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub open: Option<bool>,
         /// Maximum number of dead letters per page.
         #[serde(skip_serializing_if = "Option::is_none")]
         #[cfg_attr(feature = "openapi", param(inline, value_type = Option<schema::PageSize>))]
@@ -127,6 +130,9 @@ with_selection! {
         /// Counts the matching dead letters without delivering them.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub dry_run: Option<bool>,
+        /// The `scope` of a dry run, so that the request includes no dead letter that was stored since.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub scope: Option<RedriveScope>,
         /// Delivers to this group instead, and changes nothing in the real one.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub shadow_group: Option<String>,
@@ -140,6 +146,9 @@ with_selection! {
         /// Counts the open dead letters that match, without discarding them.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub dry_run: Option<bool>,
+        /// The `scope` of a dry run, so that the request includes no dead letter that was stored since.
+        #[serde(skip_serializing_if = "Option::is_none")]
+        pub scope: Option<RedriveScope>,
         /// The `next_page_token` of the previous response.
         #[serde(skip_serializing_if = "Option::is_none")]
         pub page_token: Option<String>,
@@ -158,7 +167,11 @@ pub struct DiscardResponse {
     /// The dead letters that this request has discarded, or would discard.
     pub discarded: u64,
     pub dry_run: bool,
-    /// The latest failure among them. With one more as `to_ms`, a request discards nothing that has failed since a dry run.
+    /// What the request covers. Send it with the later pages, and after a dry run with the request that discards.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub scope: RedriveScope,
+    /// The latest failure among them.
     #[cfg_attr(feature = "openapi", schema(required))]
     pub last_failed_ms: Option<u64>,
     /// Null once all dead letters are examined. Otherwise repeat the request with it.

@@ -1,5 +1,7 @@
 //! Share groups: settlements, renewals, retries and paused keys.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::field::Field;
@@ -210,6 +212,11 @@ pub struct PausedQuery {
     /// The topic.
     #[cfg_attr(feature = "openapi", param(inline, required = true, value_type = schema::TopicName))]
     pub topic: String,
+    /// Only this key. Keys are compared by their first 256 bytes, and a page before the last may then be empty.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message_key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub message_key_base64: Option<String>,
     /// The `next_page_token` of the previous page.
     #[cfg_attr(feature = "openapi", param(pattern = "^[0-9]{1,9}:[0-9]{1,19}$"))]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -240,11 +247,36 @@ pub struct PausedKeyList {
     pub next_page_token: Option<String>,
 }
 
+/// What blocks a key or a partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum KeyState {
+    /// Its message has failed, and is retried at `retry_at_ms`.
+    Retrying,
+    /// A worker has returned its message with a delay, until `retry_at_ms`.
+    Deferred,
+    /// Its message was redriven, and waits for a worker.
+    Redriven,
+    /// A worker has its message.
+    Leased,
+    /// Its message waits for a redrive or a skip.
+    DeadLettered,
+    /// The producer has delayed its message until `retry_at_ms`.
+    Delayed,
+    /// It has the unfinished message `waits_for` in an earlier partition.
+    Held,
+    /// Its next messages, which `lost` counts, were deleted before the group had a copy.
+    Lost,
+}
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct PausedKey {
     pub partition: u32,
     pub offset: u64,
+    #[cfg_attr(feature = "openapi", schema(required, value_type = KeyState))]
+    pub state: Option<Open<KeyState>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
     pub message_key: Option<Option<String>>,
@@ -269,7 +301,7 @@ pub struct PausedKey {
     pub waits_for: Option<SourcePosition>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SourcePosition {
     pub partition: u32,
@@ -297,6 +329,9 @@ pub struct SkipRequest<'a> {
     /// The offset of a delayed message cancels it, on any topic.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offset: Option<u64>,
+    /// The `lost` of the paused key at `offset`. If more messages have been lost since it was listed, nothing is skipped.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost: Option<u64>,
 }
 
 impl SkipRequest<'_> {
@@ -343,6 +378,11 @@ pub struct SkipMatchingRequest {
     /// The exclusive end of `since_ms`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub to_ms: Option<u64>,
+    /// Only the messages at these positions, of which there may be 1,000. With those that a dry run has listed, the request
+    /// skips nothing that has failed since.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<SourcePosition>>, max_items = 1000))]
+    pub only: Option<BTreeSet<SourcePosition>>,
     /// Lists the matching keys without skipping them.
     #[serde(default)]
     pub dry_run: bool,

@@ -44,7 +44,10 @@ impl Selection {
     }
 }
 
-fn decode_key(text: Option<&str>, base64: Option<&str>) -> Result<Option<Vec<u8>>, Problem> {
+pub(super) fn decode_key(
+    text: Option<&str>,
+    base64: Option<&str>,
+) -> Result<Option<Vec<u8>>, Problem> {
     match (text, base64) {
         (text, None) => Ok(text.map(Vec::from)),
         (None, Some(encoded)) => BASE64
@@ -67,6 +70,7 @@ impl DeadLetterQuery {
         Ok(Self {
             page: PositionPage::parse(token, parameters.page_size, PAGE_SIZE_MAX)?,
             selection: Selection::validate(parameters.selection())?,
+            is_open: parameters.open,
         })
     }
 }

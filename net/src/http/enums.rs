@@ -57,6 +57,7 @@ same_variants! {
     messages::Isolation = metadata::Isolation { ReadUncommitted, ReadCommitted }
     problem::Retry = rejection::Retry { Never, AfterRefresh, Later }
     share::ErrorClass = corelog_engine::share::ErrorClass { Transient, Permanent, LeaseExpired }
+    share::KeyState = corelog_engine::share::KeyState { Retrying, Deferred, Redriven, Leased, DeadLettered, Delayed, Held, Lost }
     share::Stall = corelog_engine::share::Stall {
         Paused, FailedMessage, StateLimit, DeadLetterRate, DeadLetterTopic, Unreadable, Draining, Gap, Outage, OrderChange, DiskSpace
     }

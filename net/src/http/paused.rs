@@ -5,11 +5,11 @@ use corelog_api::share as api;
 pub use corelog_api::share::PausedQuery;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::share::{
-    LISTED_ERROR_BYTES_MAX, LISTED_KEY_BYTES_MAX, PausedKey, SourcePosition,
+    KeyState, LISTED_ERROR_BYTES_MAX, LISTED_KEY_BYTES_MAX, PausedKey, SourcePosition,
 };
-use corelog_engine::trace::KeyState;
 
 use super::body::BASE64;
+use super::dead_letters::decode_key;
 use super::enums::{ToApi, ToEngine};
 use super::fetch::validate_offset;
 use super::limits::PAGE_SIZE_DEFAULT;
@@ -29,10 +29,29 @@ pub fn paused_page(query: &PausedQuery) -> Result<PositionPage, Problem> {
     PositionPage::parse(query.page_token.as_deref(), size, PAGE_SIZE_DEFAULT)
 }
 
+/// The key that a listing selects, truncated like the listed ones.
+///
+/// # Errors
+/// 400 if it is malformed.
+pub fn listed_key(query: &PausedQuery) -> Result<Option<Vec<u8>>, Problem> {
+    let mut key = decode_key(
+        query.message_key.as_deref(),
+        query.message_key_base64.as_deref(),
+    )?;
+    if let Some(key) = &mut key {
+        key.truncate(LISTED_KEY_BYTES_MAX);
+    }
+    Ok(key)
+}
+
 pub(super) fn source_position(position: SourcePosition) -> api::SourcePosition {
+    position_view(position.partition, position.offset)
+}
+
+fn position_view(partition: PartitionIndex, offset: Offset) -> api::SourcePosition {
     api::SourcePosition {
-        partition: position.partition.get(),
-        offset: position.offset.get(),
+        partition: partition.get(),
+        offset: offset.get(),
     }
 }
 
@@ -48,14 +67,12 @@ pub fn paused_response(
         api::PausedKey {
             partition: partition.get(),
             offset: paused.offset.get(),
+            state: Some(paused.state().to_api()),
             message_key: message_key.map(|key| key.map(str::to_owned)),
             message_key_base64: binary_key.map(|key| BASE64.encode(key)),
             since_ms: paused.since_ms,
             attempts: paused.attempts,
-            error_class: paused
-                .state()
-                .has_failed()
-                .then(|| paused.error_class.to_api()),
+            error_class: (paused.attempts > 0).then(|| paused.error_class.to_api()),
             error: paused.error.clone(),
             waiting: paused.waiting,
             lost: paused.lost,
@@ -86,10 +103,15 @@ pub struct SkipTarget {
 /// Returns the partition and the key, in a topic with this many partitions.
 ///
 /// # Errors
-/// 400 if the key is malformed, or neither a key nor a partition is given.
+/// 400 if the key is malformed, neither a key nor a partition is given, or `lost` is given without an offset.
 pub fn skip_target(body: &api::SkipRequest<'_>, partitions: u32) -> Result<SkipTarget, Problem> {
     let key = decode_field(&body.message_key, &body.message_key_base64, "message_key")
         .map_err(Problem::invalid)?;
+    if body.lost.is_some() && body.offset.is_none() {
+        return Err(Problem::invalid(
+            "lost requires the offset of the paused key",
+        ));
+    }
     let by_key = || {
         Some(corelog_batch::partition_for_key(
             key.as_deref()?,
@@ -119,7 +141,7 @@ pub fn skip_response(partition: u32, offset: Offset) -> HttpResponse {
 /// Returns the page of paused keys that the request examines.
 ///
 /// # Errors
-/// 400 for an invalid token, or for a filter that is longer than the listed part of a key or an error.
+/// 400 for an invalid token, too many positions, or a filter that is longer than the listed part of a key or an error.
 pub fn skip_matching_page(body: &api::SkipMatchingRequest) -> Result<PositionPage, Problem> {
     for (name, filter, bytes_max) in [
         ("key_prefix", &body.key_prefix, LISTED_KEY_BYTES_MAX),
@@ -136,11 +158,42 @@ pub fn skip_matching_page(body: &api::SkipMatchingRequest) -> Result<PositionPag
             )));
         }
     }
+    if let Some(only) = body
+        .only
+        .as_ref()
+        .filter(|only| only.len() > PAGE_SIZE_DEFAULT)
+    {
+        return Err(Problem::invalid(format!(
+            "only may have {PAGE_SIZE_DEFAULT} positions, got {}; send one request for each page of the dry run",
+            only.len()
+        )));
+    }
     PositionPage::parse(body.page_token.as_deref(), None, PAGE_SIZE_DEFAULT)
 }
 
-/// Whether `paused` waits for a dead letter that the request selects, in whichever partition.
-pub fn is_selected(body: &api::SkipMatchingRequest, paused: &PausedKey) -> bool {
+/// The first position at or after `from` that the request may select.
+pub fn next_selectable(
+    body: &api::SkipMatchingRequest,
+    from: PagePosition,
+) -> Option<PagePosition> {
+    let Some(only) = &body.only else {
+        return Some(from);
+    };
+    let found = only
+        .range(position_view(from.partition, from.offset)..)
+        .next()?;
+    Some(PagePosition {
+        partition: PartitionIndex(found.partition),
+        offset: Offset(found.offset),
+    })
+}
+
+/// Whether `paused` waits for a dead letter that the request selects. This ignores `body.partition`.
+pub fn is_selected(
+    body: &api::SkipMatchingRequest,
+    partition: PartitionIndex,
+    paused: &PausedKey,
+) -> bool {
     let has_prefix = |prefix: &String| {
         paused
             .key
@@ -148,6 +201,10 @@ pub fn is_selected(body: &api::SkipMatchingRequest, paused: &PausedKey) -> bool 
             .is_some_and(|key| key.starts_with(prefix.as_bytes()))
     };
     paused.state() == KeyState::DeadLettered
+        && body
+            .only
+            .as_ref()
+            .is_none_or(|only| only.contains(&position_view(partition, paused.offset)))
         && body.key_prefix.as_ref().is_none_or(has_prefix)
         && body
             .error_class

@@ -22,7 +22,7 @@ use super::{HttpResponse, Problem};
 use crate::operations::{PagePosition, PositionPage};
 
 pub use crate::operations::dead_letters::{
-    CorrectionRequest, DiscardRequest, Discarded, RedriveDescription, RedriveRequest,
+    CorrectionRequest, CountedEnds, DiscardRequest, Discarded, RedriveDescription, RedriveRequest,
 };
 pub use corelog_api::dead_letters::{EmptyRequest, RedrivePreview, RedriveScope};
 
@@ -40,7 +40,7 @@ pub fn validate_redrive(body: api::RedriveRequest) -> Result<RedriveRequest, Pro
             "rate_per_s must be between 1 and {RATE_MAX}, got {rate_per_s}"
         )));
     }
-    let selection = Selection::validate(body.selection())?;
+    let (selection, counted) = validate_scoped(body.selection(), body.scope)?;
     let key_bytes = selection.filter.key.as_ref().map_or(0, |key| key.len());
     if key_bytes > REDRIVE_KEY_BYTES_MAX {
         return Err(Problem::invalid(format!(
@@ -49,10 +49,37 @@ pub fn validate_redrive(body: api::RedriveRequest) -> Result<RedriveRequest, Pro
     }
     Ok(RedriveRequest {
         selection,
+        counted,
         rate_per_s,
         dry_run: body.dry_run.unwrap_or_default(),
         shadow_group: body.shadow_group,
     })
+}
+
+/// Validates a selection together with the scope of its dry run, if the request has one.
+fn validate_scoped(
+    mut selection: api::Selection,
+    scope: Option<RedriveScope>,
+) -> Result<(Selection, Option<CountedEnds>), Problem> {
+    let Some(scope) = scope else {
+        return Ok((Selection::validate(selection)?, None));
+    };
+    // The offsets refer to the topic of the dry run, even if the group uses another one now. Without ranges, it did not exist.
+    if let Some(counted) = scope.dead_letter_topic.filter(|_| !scope.ranges.is_empty())
+        && *selection
+            .dead_letter_topic
+            .get_or_insert_with(|| counted.clone())
+            != counted
+    {
+        return Err(Problem::invalid(
+            "dead_letter_topic differs from the one in scope; repeat the dry run with it",
+        ));
+    }
+    let end = |range: &api::ScopeRange| {
+        validate_offset(range.end_offset).map(|end| (PartitionIndex(range.partition), end))
+    };
+    let ends = scope.ranges.iter().map(end).collect::<Result<_, _>>()?;
+    Ok((Selection::validate(selection)?, Some(ends)))
 }
 
 /// Validates the body of `dead-letters:correct`.
@@ -84,8 +111,10 @@ pub fn validate_correction(body: api::CorrectionRequest<'_>) -> Result<Correctio
 /// # Errors
 /// 400 if a filter or the page token is invalid.
 pub fn validate_discard(body: api::DiscardRequest) -> Result<DiscardRequest, Problem> {
+    let (selection, counted) = validate_scoped(body.selection(), body.scope)?;
     Ok(DiscardRequest {
-        selection: Selection::validate(body.selection())?,
+        selection,
+        counted,
         start: PositionPage::parse(body.page_token.as_deref(), None, PAGE_SIZE_MAX)?.start,
         dry_run: body.dry_run.unwrap_or_default(),
     })
@@ -96,6 +125,7 @@ pub fn discard_response(discarded: &Discarded, dry_run: bool) -> HttpResponse {
     let response = api::DiscardResponse {
         discarded: discarded.count,
         dry_run,
+        scope: redrive_scope(Some(discarded.dead_letter_topic.clone()), &discarded.ranges),
         last_failed_ms: discarded.last_failed_ms,
         next_page_token: discarded.next.map(PagePosition::token),
     };

@@ -1,5 +1,7 @@
 //! Dead letters and redrives.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use corelog_engine::ids::{Offset, PartitionIndex};
 use corelog_engine::request::MemberFence;
@@ -20,11 +22,16 @@ pub struct Selection {
     pub filter: DeadLetterFilter,
 }
 
+/// The end of each partition of the dead-letter topic when its dead letters were counted. Other partitions were empty.
+pub type CountedEnds = BTreeMap<PartitionIndex, Offset>;
+
 /// A validated request for a page of dead letters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetterQuery {
     /// The dead letters to list.
     pub selection: Selection,
+    /// If set, lists only the open ones, or only the others. One whose state is unknown counts as open.
+    pub is_open: Option<bool>,
     /// The page, by position in the dead-letter topic.
     pub page: PositionPage,
 }
@@ -77,6 +84,8 @@ pub struct DeadLetterRequest {
 pub struct RedriveRequest {
     /// The dead letters to redrive.
     pub selection: Selection,
+    /// The limit that a dry run has returned.
+    pub counted: Option<CountedEnds>,
     /// Maximum number of messages per second.
     pub rate_per_s: u32,
     /// Whether to only count them.
@@ -90,6 +99,8 @@ pub struct RedriveRequest {
 pub struct DiscardRequest {
     /// The dead letters to discard.
     pub selection: Selection,
+    /// The limit that a dry run or an earlier page has returned.
+    pub counted: Option<CountedEnds>,
     /// Where an earlier request has stopped.
     pub start: Option<PagePosition>,
     /// Whether to only count them.
@@ -99,6 +110,10 @@ pub struct DiscardRequest {
 /// The result of a [`DiscardRequest`].
 #[derive(Debug, Default)]
 pub struct Discarded {
+    /// The name of the dead-letter topic.
+    pub dead_letter_topic: String,
+    /// The start and end offset that the request covers in each of its partitions.
+    pub ranges: Vec<(Offset, Offset)>,
     /// The number of dead letters.
     pub count: u64,
     /// The time of the latest of their failures, in milliseconds since the Unix epoch.

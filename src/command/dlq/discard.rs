@@ -56,8 +56,8 @@ pub(super) fn run(arguments: &DiscardArguments, output: &Output) -> Result<(), F
     }
     arguments.confirmation.ask(|| {
         let found = count(&request)?;
-        // The answer covers no message that fails meanwhile.
-        request.to_ms = Some(found.last_failed_ms.map_or(0, |ms| ms + 1));
+        // The answer covers no dead letter that is stored meanwhile.
+        request.scope = Some(found.scope);
         Ok((found.discarded > 0).then(|| {
             format!(
                 "this gives up {} of group {group} in topic {topic}, which cannot be redriven afterward; keys that they pause continue without them",
@@ -70,7 +70,7 @@ pub(super) fn run(arguments: &DiscardArguments, output: &Output) -> Result<(), F
     })
 }
 
-/// Repeats a request until it has examined all dead letters, and adds up the responses.
+/// Repeats a request until it has examined all dead letters in the scope of its first page, and adds up the responses.
 fn discard_all(
     brokers: &AdminClient,
     group: &str,
@@ -82,6 +82,7 @@ fn discard_all(
         total.discarded += page.discarded;
         total.dry_run = page.dry_run;
         total.last_failed_ms = total.last_failed_ms.max(page.last_failed_ms);
+        total.scope = request.scope.get_or_insert(page.scope).clone();
         request.page_token = page.next_page_token;
         if request.page_token.is_none() {
             return Ok(total);

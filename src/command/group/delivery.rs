@@ -1,13 +1,16 @@
 //! `group paused|skip|skip-matching`.
 
+use std::collections::VecDeque;
 use std::iter::from_fn;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use clap::Args;
 use corelog_api::share::{
-    ErrorClass, PausedKey, PausedQuery, SkipMatchingRequest, SkipRequest, SkippedMessage,
+    ErrorClass, KeyState, PausedKey, PausedQuery, SkipMatchingRequest, SkipRequest, SkippedMessage,
     SourcePosition,
 };
-use corelog_api::{Field, Verbatim, operations};
+use corelog_api::{Field, PAGE_SIZE_DEFAULT, Verbatim, operations};
 use corelog_client::admin::{AdminClient, AdminError};
 
 use super::SubscriptionFilter;
@@ -19,6 +22,9 @@ use crate::output::Output;
 use crate::schemas::{Decoded, Key, SchemaDecoder, WithDecoded, decoded_text};
 use crate::table::{Cell, Severity, cell, error_cell, time_cell};
 use crate::units::{counted, format_time, one_of};
+
+/// The length to which the list of paused keys truncates a key, in bytes.
+const LISTED_KEY_BYTES_MAX: usize = 256;
 
 const PAUSED_HEADER: [&str; 8] = [
     "KEY",
@@ -122,56 +128,40 @@ fn key_of(entry: &PausedKey) -> Key {
     Key::new(text, entry.message_key_base64.as_deref())
 }
 
-/// Why a listed key waits. The command line knows only the HTTP API, so it cannot use the engine's type of this name.
-enum KeyState<'a> {
-    Retrying {
-        due_ms: u64,
-    },
-    DeadLettered,
-    Delayed {
-        due_ms: u64,
-    },
-    Held {
-        waits_for: &'a SourcePosition,
-        due_ms: Option<u64>,
-    },
-    Lost {
-        messages: u64,
-    },
+fn state_of(entry: &PausedKey) -> Option<KeyState> {
+    entry.state.as_ref()?.known()
 }
 
-fn state_of(entry: &PausedKey) -> KeyState<'_> {
-    match (&entry.waits_for, entry.retry_at_ms) {
-        (Some(waits_for), due_ms) => KeyState::Held { waits_for, due_ms },
-        (None, _) if entry.lost > 0 => KeyState::Lost {
-            messages: entry.lost,
-        },
-        (None, None) => KeyState::DeadLettered,
-        (None, Some(due_ms)) if entry.error_class.is_none() => KeyState::Delayed { due_ms },
-        (None, Some(due_ms)) => KeyState::Retrying { due_ms },
+fn position_of(entry: &PausedKey) -> SourcePosition {
+    SourcePosition {
+        partition: entry.partition,
+        offset: entry.offset,
     }
 }
 
 fn paused_row(entry: &PausedKey, decoded: Option<&Decoded>) -> [Cell; 8] {
     let key = entry.message_key.as_ref().and_then(Option::as_deref);
     let bad = |text| cell(text).with_severity(Severity::Bad);
-    let (retry, error) = match state_of(entry) {
-        KeyState::Retrying { due_ms } => (time_cell(due_ms), error_cell(&entry.error)),
-        KeyState::DeadLettered => (bad("dead-lettered"), error_cell(&entry.error)),
-        KeyState::Delayed { due_ms } => (time_cell(due_ms), cell("(delayed)")),
-        KeyState::Held { waits_for, due_ms } => {
-            let SourcePosition { partition, offset } = waits_for;
+    let due = || entry.retry_at_ms.map_or_else(|| error_cell(""), time_cell);
+    let (retry, error) = match (state_of(entry), &entry.waits_for) {
+        (_, Some(SourcePosition { partition, offset })) => {
             let delay =
                 |due_ms: u64| cell(format!("(delayed until {})", format_time(due_ms / 1_000)));
             (
                 cell(format!("held for partition {partition} offset {offset}")),
-                due_ms.map_or_else(|| error_cell(""), delay),
+                entry.retry_at_ms.map_or_else(|| error_cell(""), delay),
             )
         }
-        KeyState::Lost { messages } => (
+        (Some(KeyState::DeadLettered), _) => (bad("dead-lettered"), error_cell(&entry.error)),
+        (Some(KeyState::Redriven), _) => (cell("redriven"), error_cell(&entry.error)),
+        (Some(KeyState::Leased), _) => (cell("leased"), error_cell(&entry.error)),
+        (Some(KeyState::Delayed), _) => (due(), cell("(delayed)")),
+        (Some(KeyState::Deferred), _) => (due(), cell("(delayed by a worker)")),
+        (Some(KeyState::Lost), _) => (
             bad("after a skip"),
-            cell(format!("(gap: {messages} deleted before delivery)")),
+            cell(format!("(gap: {} deleted before delivery)", entry.lost)),
         ),
+        (Some(KeyState::Retrying | KeyState::Held) | None, _) => (due(), error_cell(&entry.error)),
     };
     let base64 = entry.message_key_base64.as_deref();
     [
@@ -204,33 +194,41 @@ pub fn skip(arguments: &SkipArguments, output: &Output) -> Result<(), Failure> {
     let typed = Key::new(arguments.key.as_deref(), arguments.key_base64.as_deref());
     let key = Key::only(SchemaDecoder::new(brokers.clone()).stored_keys(topic, typed, scan)?)?;
     let field = |key: &Option<String>| key.clone().map_or(Field::Absent, Field::from);
-    let request = SkipRequest {
+    let mut request = SkipRequest {
         topic: topic.clone(),
         message_key: field(&key.text),
         message_key_base64: field(&key.base64),
         partition: arguments.partition,
         offset: arguments.offset,
+        lost: None,
     };
-    let blocking = match arguments.offset {
-        Some(_) => None,
-        None => find_blocking_message(items(&brokers, listing), &key, arguments.partition),
-    };
+    let find = || find_blocking_message(items(&brokers, listing.clone()), &key, arguments);
+    let blocking = arguments.offset.is_none().then(find);
     arguments.confirmation.ask(|| {
-        let what = match blocking.or(arguments.partition.zip(arguments.offset)) {
-            Some((partition, offset)) => format!("offset {offset} in partition {partition}"),
-            None => String::from("what blocks this key or partition"),
+        let what = match (blocking.clone().unwrap_or_else(find), arguments.offset) {
+            (Ok(entry), _) => {
+                request.lost = Some(entry.lost).filter(|lost| *lost > 0);
+                describe_blocker(&entry)
+            }
+            // A delayed message that blocks nothing is not listed.
+            (Err(_), Some(offset)) => match arguments.partition {
+                Some(partition) => format!("the message at offset {offset} in partition {partition}"),
+                None => format!("the message of this key at offset {offset}"),
+            },
+            // Without an offset, the answer would apply to whatever blocks the key by then.
+            (Err(reason), None) => {
+                return Err(Failure::new(format!(
+                    "{reason}, so nothing was skipped; check `corelog group paused`, and name the message with --partition and --offset"
+                )));
+            }
         };
         Ok(Some(describe_skip(&what, &arguments.subscription)))
     })?;
-    let located = match blocking {
-        Some(message) => skip_located(&brokers, group, &request, message)?,
-        None => None,
-    };
     let send = || brokers.list(operations::skip_key(group, &request));
-    let messages = match located {
-        Some(messages) => messages,
-        None if request.offset.is_some() => send()?,
-        None => send().map_err(skip_failure)?,
+    let messages = match blocking {
+        Some(Ok(entry)) => skip_located(&brokers, group, &request, &position_of(&entry))?,
+        Some(Err(_)) => send().map_err(skip_failure)?,
+        None => send()?,
     };
     for skipped in messages {
         output.result(&skipped, |skipped| {
@@ -248,48 +246,96 @@ fn describe_skip(what: &str, subscription: &SubscriptionArguments) -> String {
     format!("group {group} gives up {what} of topic {topic}, which cannot be undone")
 }
 
-/// The partition and the offset of the message to skip, if `key` and `partition` match one paused key of a complete listing.
+/// What a skip of `entry` gives up, with its position.
+fn describe_blocker(entry: &PausedKey) -> String {
+    let what = match (state_of(entry), entry.retry_at_ms) {
+        (Some(KeyState::Lost), _) => counted(entry.lost, "lost message"),
+        (Some(KeyState::DeadLettered), _) => String::from("the dead letter"),
+        (Some(KeyState::Retrying), _) => String::from("the failed message that waits for a retry"),
+        (Some(KeyState::Redriven), _) => String::from("the redriven message"),
+        (Some(KeyState::Delayed | KeyState::Deferred), Some(due_ms)) => {
+            format!(
+                "the message that is delayed until {}",
+                format_time(due_ms / 1_000)
+            )
+        }
+        _ => String::from("the message"),
+    };
+    format!(
+        "{what} at offset {} in partition {}",
+        entry.offset, entry.partition
+    )
+}
+
+/// Whether `entry` lists `key`. A listing truncates long keys, which can turn text into base64.
+fn lists_key(entry: &PausedKey, key: &Key) -> bool {
+    let listed_bytes = |key: &Key| {
+        let mut bytes = match (&key.text, &key.base64) {
+            (Some(text), _) => text.clone().into_bytes(),
+            (None, base64) => STANDARD.decode(base64.as_ref()?).ok()?,
+        };
+        bytes.truncate(LISTED_KEY_BYTES_MAX);
+        Some(bytes)
+    };
+    listed_bytes(&key_of(entry)) == listed_bytes(key)
+}
+
+/// The one paused key of a complete listing that `key` and the position in `arguments` select, or why there is none.
 fn find_blocking_message(
     paused: impl Iterator<Item = Result<Verbatim<PausedKey>, AdminError>>,
     key: &Key,
-    partition: Option<u32>,
-) -> Option<(u32, u64)> {
+    arguments: &SkipArguments,
+) -> Result<PausedKey, String> {
     let has_key = *key != Key::default();
-    let mut found = None;
+    let mut found: Option<PausedKey> = None;
+    let mut is_ambiguous = false;
     for entry in paused {
-        let entry = entry.ok()?;
-        if (has_key && *key != key_of(&entry))
-            || partition.is_some_and(|partition| partition != entry.partition)
+        let entry = entry.map_err(|error| format!("failed to list the paused keys: {error}"))?;
+        if (has_key && !lists_key(&entry, key))
+            || arguments
+                .partition
+                .is_some_and(|partition| partition != entry.partition)
+            || arguments
+                .offset
+                .is_some_and(|offset| offset != entry.offset)
         {
             continue;
         }
-        match (state_of(&entry), found) {
-            (KeyState::Held { .. }, _) => {}
-            (_, None) => found = Some((entry.partition, entry.offset)),
+        let is_own_gap = |entry: &PausedKey| !has_key && entry.lost > 0 && key_of(entry) == *key;
+        match (state_of(&entry), &found) {
+            (Some(KeyState::Held), _) => {}
+            // Without a key, a skip passes the gap of the partition before anything else.
+            _ if is_own_gap(&entry) => return Ok(PausedKey::clone(&entry)),
+            (_, None) => found = Some(PausedKey::clone(&entry)),
             // The dead letter of a key precedes its gaps.
-            (KeyState::Lost { .. }, Some((first, _))) if has_key && first == entry.partition => {}
-            (_, Some(_)) => return None,
+            (Some(KeyState::Lost), Some(first))
+                if has_key && first.partition == entry.partition => {}
+            (_, Some(_)) => is_ambiguous = true,
         }
     }
-    found
+    match found {
+        Some(_) if is_ambiguous => Err(String::from("several paused keys match")),
+        Some(entry) => Ok(entry),
+        None => Err(String::from("no matching key or partition is paused")),
+    }
 }
 
-/// Skips a message by its offset, which makes the request repeatable during a failover. Returns `None` if the cluster accepts
-/// no offsets, because its upgrade is not finalized.
+/// Skips a message by its offset, which makes the request repeatable during a failover.
 fn skip_located(
     brokers: &AdminClient,
     group: &str,
     request: &SkipRequest<'_>,
-    (partition, offset): (u32, u64),
-) -> Result<Option<Vec<Verbatim<SkippedMessage>>>, Failure> {
+    &SourcePosition { partition, offset }: &SourcePosition,
+) -> Result<Vec<Verbatim<SkippedMessage>>, Failure> {
     let request = SkipRequest {
         partition: Some(partition),
         offset: Some(offset),
         ..request.clone()
     };
     match brokers.list(operations::skip_key(group, &request)) {
-        Err(AdminError::Rejected(problem)) if problem.kind == "unsupported_version" => Ok(None),
-        Err(AdminError::Rejected(problem)) if problem.kind == "not_paused" => {
+        Err(AdminError::Rejected(problem))
+            if problem.kind == "not_paused" && request.lost.is_none() =>
+        {
             Err(Failure::new(format!(
                 "partition {partition} offset {offset} blocks no matching key now, possibly because an interrupted attempt has skipped it; check `corelog group paused` before you repeat the command"
             )))
@@ -297,7 +343,7 @@ fn skip_located(
         Err(error) if may_be_applied(&error) => Err(Failure::new(format!(
             "{error}; the message may have been skipped, so repeat the command only with --partition {partition} --offset {offset}"
         ))),
-        result => Ok(Some(result?)),
+        result => Ok(result?),
     }
 }
 
@@ -333,23 +379,36 @@ pub fn skip_matching(arguments: &SkipMatchingArguments, output: &Output) -> Resu
         error_contains: arguments.error_contains.clone(),
         from_ms: arguments.from,
         to_ms: arguments.to,
+        only: None,
         dry_run: arguments.dry_run,
         page_token: None,
     };
     let brokers = connection.discover()?;
+    let mut requests = vec![request.clone()];
     if !request.dry_run {
         let dry_run = SkipMatchingRequest {
             dry_run: true,
             ..request.clone()
         };
         arguments.confirmation.ask(|| {
-            let mut keys = skip_pages(&brokers, group, dry_run);
-            let count = keys.try_fold(0_usize, |count, key| key.map(|_| count + 1))?;
-            let what = counted(count, "dead letter");
-            Ok((count > 0).then(|| describe_skip(&what, &arguments.subscription)))
+            let listed = skip_pages(&brokers, group, vec![dry_run]);
+            let positions: Vec<_> = listed
+                .map(|key| key.map(|key| position_of(&key)))
+                .collect::<Result<_, _>>()?;
+            // The answer covers no key that is paused meanwhile.
+            let confirmed =
+                positions
+                    .chunks(PAGE_SIZE_DEFAULT)
+                    .map(|positions| SkipMatchingRequest {
+                        only: Some(positions.iter().cloned().collect()),
+                        ..request.clone()
+                    });
+            requests = confirmed.collect();
+            let what = counted(positions.len(), "dead letter");
+            Ok((!positions.is_empty()).then(|| describe_skip(&what, &arguments.subscription)))
         })?;
     }
-    let keys = skip_pages(&brokers, group, request);
+    let keys = skip_pages(&brokers, group, requests);
     let count = output.stream(keys, PAUSED_HEADER, |entry| paused_row(entry, None))?;
     let verb = if arguments.dry_run {
         "dry run: would skip"
@@ -360,22 +419,27 @@ pub fn skip_matching(arguments: &SkipMatchingArguments, output: &Output) -> Resu
     Ok(())
 }
 
-/// Skips one page at a time, and yields the keys that were skipped, or that would be in a dry run.
+/// Sends all pages of each request, and yields the keys that were skipped, or that would be in a dry run.
 fn skip_pages(
     brokers: &AdminClient,
     group: &str,
-    first: SkipMatchingRequest,
+    requests: Vec<SkipMatchingRequest>,
 ) -> impl Iterator<Item = Result<PausedKey, Failure>> {
-    let mut next = Some(first);
+    let mut remaining = VecDeque::from(requests);
     let mut has_skipped = false;
     flatten_pages(from_fn(move || {
-        let mut request = next.take()?;
+        let mut request = remaining.pop_front()?;
         let response = brokers.call(&operations::skip_matching_keys(group, &request));
+        if response.is_err() {
+            remaining.clear();
+        }
         Some(match response {
             Ok(page) => {
                 has_skipped |= !page.paused.is_empty();
                 request.page_token = page.next_page_token;
-                next = request.page_token.is_some().then_some(request);
+                if request.page_token.is_some() {
+                    remaining.push_front(request);
+                }
                 Ok(page.paused)
             }
             Err(error) if !request.dry_run && (may_be_applied(&error) || has_skipped) => {

@@ -2,6 +2,7 @@
 
 mod attention;
 mod consequences;
+mod counted;
 mod dead_letters;
 mod deduplication;
 mod descriptions;

@@ -11,11 +11,11 @@ use crate::mutations::{Rule, holds};
 use crate::rejection::Rejection;
 use crate::share::state::State;
 use crate::share::tables::Tables;
-use crate::share::tables::entry::{Entry, KeyHash, ParkedMessage, Reason, listed_key};
+use crate::share::tables::entry::{Entry, KeyHash, ParkedMessage, Phase, Reason, listed_key};
 use crate::share::waiting::delays::is_delayed_head;
 use crate::share::{
-    Correction, Holding, Message, PausedKey, RedriveCandidate, Redrives, ShareContext, ShareStatus,
-    SubscriptionKind, WorkerId,
+    Correction, Holding, KeyState, Message, PausedKey, RedriveCandidate, Redrives, ShareContext,
+    ShareStatus, SubscriptionKind, WorkerId,
 };
 use crate::time::Monotonic;
 
@@ -117,12 +117,14 @@ pub fn list_paused(state: &State, from: Offset, limit: u32, now_ms: u64) -> Vec<
         Some(PausedKey {
             waiting: state.waiting(parked.key, failure.offset.0 + 1),
             retry_at_ms: parked.reason.has_copy().then_some(parked.due_ms),
+            state: Some(key_state(&failure, parked.reason, state)),
             ..failure
         })
     });
     let gap = state.progress.gap.filter(|gap| gap.first >= from.0);
     let gap = gap.map(|gap| PausedKey {
         lost: gap.count,
+        state: Some(KeyState::Lost),
         ..PausedKey::new(None, gap.first, gap.since_ms)
     });
     let held = state
@@ -130,6 +132,7 @@ pub fn list_paused(state: &State, from: Offset, limit: u32, now_ms: u64) -> Vec<
         .listed_from(from.0)
         .map(|(key, held)| PausedKey {
             waiting: state.waiting(key, held.offset.0),
+            state: Some(KeyState::Held),
             ..held.clone()
         });
     let mut keys = Vec::from_iter(
@@ -142,6 +145,22 @@ pub fn list_paused(state: &State, from: Offset, limit: u32, now_ms: u64) -> Vec<
     keys.dedup_by_key(|key| key.offset);
     keys.truncate(limit);
     keys
+}
+
+/// The state of the message that `listed` describes, and that is parked for `reason`.
+fn key_state(listed: &PausedKey, reason: Reason, state: &State) -> KeyState {
+    let offset = listed.offset.0;
+    if state.window.get(offset).is_some() && !matches!(state.window.phase(offset), Phase::Pending) {
+        return KeyState::Leased;
+    }
+    match reason {
+        Reason::Delayed | Reason::Waiting => KeyState::Delayed,
+        Reason::Retry if listed.attempts == 0 => KeyState::Deferred,
+        Reason::Retry => KeyState::Retrying,
+        Reason::Redriven => KeyState::Redriven,
+        Reason::Paused => KeyState::DeadLettered,
+        Reason::Lost => KeyState::Lost,
+    }
 }
 
 /// The offset of the failed or lost message that blocks `key`.

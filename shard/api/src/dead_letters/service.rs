@@ -29,8 +29,8 @@ use corelog_engine::share::{
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::operations::PagePosition;
 use corelog_net::operations::dead_letters::{
-    CorrectionRequest, DeadLetterEntry, DeadLetterPage, DeadLetterQuery, DeadLetterRequest,
-    RedriveRequest, Selection,
+    CorrectionRequest, CountedEnds, DeadLetterEntry, DeadLetterPage, DeadLetterQuery,
+    DeadLetterRequest, RedriveRequest, Selection,
 };
 use corelog_net::operations::groups::is_assigned;
 use corelog_runtime::tenants::consume_budget;
@@ -92,6 +92,8 @@ pub(crate) struct Scope {
     pub ranges: Vec<(Offset, Offset)>,
     /// If set, a scan reads only the batches that have these records.
     pub records: Option<BTreeSet<PagePosition>>,
+    /// See [`DeadLetterQuery::is_open`].
+    is_open: Option<bool>,
     /// The dead letters that have not reached that topic, in the retry logs that have responded.
     known_pending: u64,
     /// Whether the request has asked the retry logs, and all have responded.
@@ -102,6 +104,17 @@ impl Scope {
     /// The number of dead letters that have not reached the dead-letter topic, if it is known.
     pub fn pending(&self) -> Option<u64> {
         self.is_pending_complete.then_some(self.known_pending)
+    }
+
+    /// Excludes the records that were stored after a dry run.
+    fn limited_to(mut self, counted: Option<&CountedEnds>) -> Self {
+        if let Some(ends) = counted {
+            for ((start, end), index) in self.ranges.iter_mut().zip(0..) {
+                let counted_end = ends.get(&PartitionIndex(index)).unwrap_or(start);
+                *end = (*counted_end).min(*end).max(*start);
+            }
+        }
+        self
     }
 
     /// The first position at or after `from` that has a record.
@@ -152,9 +165,10 @@ impl DeadLetters<'_> {
         query: &DeadLetterQuery,
         encoded_bytes: fn(&DeadLetterEntry) -> usize,
     ) -> Result<(DeadLetterPage, Reservation), DetailedRejection> {
-        let scope = self
+        let mut scope = self
             .scope(group, &query.selection, query.page.start.is_none())
             .await?;
+        scope.is_open = query.is_open;
         let start = query.page.start.unwrap_or_default();
         Ok(self
             .scan_page(
@@ -174,7 +188,10 @@ impl DeadLetters<'_> {
         request: &RedriveRequest,
     ) -> Result<RedriveCounts, DetailedRejection> {
         let selection = &request.selection;
-        let scope = self.scope(group, selection, true).await?;
+        let scope = self
+            .scope(group, selection, true)
+            .await?
+            .limited_to(request.counted.as_ref());
         let is_shadow_run =
             request.shadow_group.is_some() || scope.kind == SubscriptionKind::Consumer;
         let mut counted = BTreeSet::new();
@@ -362,6 +379,7 @@ impl DeadLetters<'_> {
                 topic: None,
                 ranges: Vec::new(),
                 records: None,
+                is_open: None,
                 known_pending: 0,
                 is_pending_complete: false,
             })
@@ -509,41 +527,48 @@ impl DeadLetters<'_> {
                 .meter
                 .offload(move || DeadLetter::read_fetched(&read.batches, secret, 2 * READ_BYTES))
                 .await;
-            let mut found = fetched.found;
             let bytes = fetched.retained_bytes;
             let (_, scope_end) = scope.ranges[partition.get() as usize];
             let unread = offset..scope_end;
-            found.retain(|dead_letter| {
+            let wanted = fetched.found.into_iter().filter(|dead_letter| {
                 unread.contains(&dead_letter.position) && is_wanted(dead_letter)
             });
+            let mut found = Vec::from_iter(wanted.map(|dead_letter| DeadLetterEntry {
+                stored_in: partition,
+                dead_letter,
+                state: None,
+                payload_url: None,
+            }));
+            let mut has_unavailable_log = false;
+            if let Some(is_open) = scope.is_open {
+                self.add_states(scope.retry_topic, &mut found).await;
+                has_unavailable_log = found.iter().any(|entry| entry.state.is_none());
+                found.retain(|entry| entry.state.is_none_or(DeadLetterState::is_open) == is_open);
+            }
             let remaining = size - entries.len();
             let end = found
                 .get(remaining)
-                .map(|dead_letter| dead_letter.position)
+                .map(|entry| entry.dead_letter.position)
                 .or(fetched.end);
             next = scope.seek(PagePosition {
                 partition,
                 offset: end.unwrap_or(offset),
             });
             let first = entries.len();
-            entries.extend(
-                found
-                    .into_iter()
-                    .take(remaining)
-                    .map(|dead_letter| DeadLetterEntry {
-                        stored_in: partition,
-                        dead_letter,
-                        state: None,
-                        payload_url: None,
-                    }),
-            );
+            entries.extend(found.into_iter().take(remaining));
             if entries.len() > first {
                 let response_bytes: usize = entries[first..].iter().map(encoded_bytes).sum();
                 retained_bytes += bytes.max(response_bytes / 2);
                 reservation.charge(bytes + response_bytes);
             }
+            // Each further read would wait for that log again.
+            if has_unavailable_log {
+                break;
+            }
         }
-        self.add_states(scope.retry_topic, &mut entries).await;
+        if scope.is_open.is_none() {
+            self.add_states(scope.retry_topic, &mut entries).await;
+        }
         Ok((
             DeadLetterPage {
                 dead_letter_topic: scope.topic_name.clone(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_api::share::{RetryRequest, RetryResponse, SkipMatchingRequest, SkipRequest};
+use corelog_api::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
 use corelog_batch::headers;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::OffsetQuery;
@@ -18,8 +19,8 @@ use corelog_engine::share::{
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::http::fetch::{FetchFrom, FetchRequest, FetchedPartition, leased_response};
 use corelog_net::http::paused::{
-    PausedQuery, SkipTarget, is_selected, paused_page, paused_response, skip_matching_page,
-    skip_response, skip_target,
+    PausedQuery, SkipTarget, is_selected, listed_key, next_selectable, paused_page,
+    paused_response, skip_matching_page, skip_response, skip_target,
 };
 use corelog_net::http::share::{
     ReceiptOutcome, renew_response, retried_key, settle_response, settle_results,
@@ -372,7 +373,10 @@ pub(crate) async fn list_paused_keys(
     service.require_group(GroupAccess::Describe, group)?;
     let (topic, partitions) = find_subscription(service, group, &query.topic).await?;
     let start = start.unwrap_or_default();
-    let (mut entries, next) = read_paused(service, topic, start, partitions, size).await?;
+    let (mut entries, next) = match listed_key(query)? {
+        Some(key) => find_paused(service, topic, start, partitions, size, &key).await?,
+        None => read_paused(service, topic, start, partitions, size).await?,
+    };
     add_delivery_times(context, topic, &mut entries).await?;
     Ok(paused_response(&entries, next))
 }
@@ -401,8 +405,15 @@ pub(crate) async fn skip_matching_keys(
         });
         end = index + 1;
     }
+    let Some(start) = next_selectable(&body, start) else {
+        return Ok(paused_response(&[], None));
+    };
+    if let Some(last) = body.only.as_ref().and_then(|only| only.last()) {
+        end = end.min(last.partition.saturating_add(1));
+    }
     let (mut entries, next) = read_paused(service, topic, start, end, size).await?;
-    entries.retain(|(_, paused)| is_selected(&body, paused));
+    let next = next.and_then(|next| next_selectable(&body, next));
+    entries.retain(|(partition, paused)| is_selected(&body, *partition, paused));
     if body.dry_run {
         return Ok(paused_response(&entries, next));
     }
@@ -455,6 +466,39 @@ async fn read_paused(
     });
     entries.truncate(size);
     Ok((entries, next))
+}
+
+/// Like [`read_paused`] for the entries of one key. Examines about [`PAGE_SIZE_MAX`] entries, a page at a time.
+async fn find_paused(
+    service: &Service,
+    topic: TopicId,
+    start: PagePosition,
+    end: u32,
+    size: usize,
+    key: &[u8],
+) -> Result<(Vec<(PartitionIndex, PausedKey)>, Option<PagePosition>), Rejection> {
+    let mut found = Vec::new();
+    let mut next = Some(start);
+    for _ in 0..PAGE_SIZE_MAX / PAGE_SIZE_DEFAULT {
+        let Some(from) = next else { break };
+        let (entries, rest) = read_paused(service, topic, from, end, PAGE_SIZE_DEFAULT).await?;
+        next = rest;
+        for (partition, paused) in entries {
+            if paused
+                .key
+                .as_ref()
+                .is_none_or(|listed| listed.as_slice() != key)
+            {
+                continue;
+            }
+            if found.len() == size {
+                let offset = paused.offset;
+                return Ok((found, Some(PagePosition { partition, offset })));
+            }
+            found.push((partition, paused));
+        }
+    }
+    Ok((found, next))
 }
 
 /// Sets `retry_at_ms` of the keys that are held for a delayed message, which its own partition need not list. It stays
@@ -529,6 +573,9 @@ pub(crate) async fn skip_key(
     for index in candidates.unwrap_or_else(|| vec![index]) {
         let source = service.partitions().require(&body.topic, index)?;
         let log = PartitionId { topic, ..source };
+        if let Some((offset, counted)) = offset.zip(body.lost) {
+            require_counted_loss(service, log, offset, counted).await?;
+        }
         let cancel = find_delayed(context, &body.topic, source, offset, key.as_deref()).await;
         let skipped = match cancel {
             Some(cancel) => service.share_groups().call(log, cancel).await,
@@ -549,6 +596,28 @@ pub(crate) async fn skip_key(
         )),
         None => problem,
     })
+}
+
+/// Fails if the gap at `offset` has more than `counted` messages.
+async fn require_counted_loss(
+    service: &Service,
+    log: PartitionId,
+    offset: Offset,
+    counted: u64,
+) -> Result<(), Problem> {
+    let listed = service
+        .share_groups()
+        .call(log, ListPaused(offset, 1))
+        .await?;
+    match listed.first() {
+        Some(gap) if gap.offset == offset && gap.lost > counted => {
+            Err(Problem::rejected(Rejection::NotPaused).with_detail(format!(
+                "the gap at offset {offset} has grown from {counted} to {} messages, so nothing was skipped; list the paused keys again",
+                gap.lost
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// The request that cancels the message at `offset`, if the topic has it, it has `key` or that is `None`, and it is not due.

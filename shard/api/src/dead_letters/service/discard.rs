@@ -31,10 +31,13 @@ impl DeadLetters<'_> {
         level.map_err(|error| invalid(error.to_string()))?;
         let scope = self
             .scope(group, &request.selection, request.start.is_none())
-            .await?;
+            .await?
+            .limited_to(request.counted.as_ref());
         let is_wanted = |dead_letter: &DeadLetter| dead_letter.matches(&request.selection.filter);
         let deadline = shard.now().monotonic.plus_ms(DISCARD_MS_MAX);
         let mut discarded = Discarded {
+            dead_letter_topic: scope.topic_name.clone(),
+            ranges: scope.ranges.clone(),
             next: Some(request.start.unwrap_or_default()),
             ..Discarded::default()
         };

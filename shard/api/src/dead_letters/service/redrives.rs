@@ -47,7 +47,8 @@ impl Redrives<'_> {
             .service
             .dead_letters()
             .scope(group, &request.selection, true)
-            .await?;
+            .await?
+            .limited_to(request.counted.as_ref());
         let dead_letter_topic = scope.topic.ok_or_else(|| {
             let topic = &scope.topic_name;
             let detail = match scope.pending() {
