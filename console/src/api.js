@@ -1,7 +1,5 @@
 // The client of the HTTP API. URLs are relative, so the console also works behind a proxy with a path prefix.
 
-import { sentence } from "./format.js";
-
 const AUTHORIZATION_KEY = "corelog.authorization";
 const TIMEOUT_MS = 20_000;
 /** A browser opens six connections to a host, and the rest of the page needs some. */
@@ -54,13 +52,14 @@ export function stringify(value) {
  * Throws an `ApiError`, unless the status is successful or equals `acceptedStatus`.
  */
 export async function request(method, url, options = {}) {
-  const { query = {}, body, signal, format = "json", timeoutMs = TIMEOUT_MS, acceptedStatus } = options;
+  const { query = {}, body, signal, format = "json", timeoutMs = TIMEOUT_MS, acceptedStatus, ifMatch } = options;
   const parameters = String(new URLSearchParams(Object.entries(query).filter(([, value]) => value != null)));
   // With this header, status 401 does not open the browser's own login dialog.
   const headers = { "x-requested-with": "corelog-console" };
   const authorization = options.authorization ?? credentials.get();
   if (authorization) headers.authorization = authorization;
   if (body) headers["content-type"] = "application/json";
+  if (ifMatch) headers["if-match"] = ifMatch;
   if (format === "blob") headers.accept = "application/octet-stream";
 
   let response, text;
@@ -90,16 +89,6 @@ export async function request(method, url, options = {}) {
 
 export const get = (url, options) => request("GET", url, options);
 export const post = (url, body, options) => request("POST", url, { ...options, body });
-export const patch = (url, body) => request("PATCH", url, { body });
-
-/**
- * Describes `change`, which is a body of `messages:preview-deletion`. `loss` is the warning, or null if it deletes nothing now.
- * `endsWait` is whether retention would no longer wait for groups.
- */
-export async function previewDeletion(topic, change) {
-  const { warning, ends_wait } = await post(path`v1/topics/${topic}/messages:preview-deletion`, change);
-  return { loss: sentence(warning), endsWait: ends_wait };
-}
 
 let schemas;
 

@@ -3,7 +3,7 @@
 import { useEffect, useLayoutEffect, useRef } from "../vendor/hooks.js";
 import uPlot from "../vendor/uplot.js";
 import { html } from "./components.js";
-import { clock } from "./format.js";
+import { clock, timeOfDay } from "./format.js";
 
 const HEIGHT = 150;
 const WINDOW_S = 300;
@@ -62,7 +62,7 @@ function options(labels, format, isBinary, floor) {
       y: { range: (_plot, _min, max) => [0, Math.max(floor, max * 1.15)] },
     },
     axes: [
-      { ...axis, grid: { show: false }, size: 24, space: 80, values: (_, ticks) => ticks.map((s) => clock(s * 1000)) },
+      { ...axis, grid: { show: false }, size: 24, space: 80, values: (_, ticks) => ticks.map((s) => timeOfDay(s * 1000)) },
       { ...axis, size: 72, incrs, values: (_, ticks) => ticks.map((value) => format(value)) },
     ],
     series: [{}, ...labels.map(line)],

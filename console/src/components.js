@@ -5,7 +5,7 @@ import htm from "../vendor/htm.js";
 import { h } from "../vendor/preact.js";
 import { loadEach } from "./api.js";
 import * as format from "./format.js";
-import { link, useAction, usePoll } from "./state.js";
+import { link, useAction, useKept, usePoll } from "./state.js";
 
 export const html = htm.bind(h);
 
@@ -162,9 +162,9 @@ export function Loaded({ poll, children }) {
   `;
 }
 
-/** Returns the rows of the current page, the controls that select a page, and a function that does so. */
-export function usePages(rows, size) {
-  const [selected, select] = useState(0);
+/** Returns the rows of the current page, the controls that select a page, and a function that does so. `name` is for `useKept`. */
+export function usePages(rows, size, name) {
+  const [selected, select] = useKept(name, 0);
   const last = Math.max(0, Math.ceil(rows.length / size) - 1);
   const page = Math.min(selected, last);
   const visible = rows.slice(page * size, (page + 1) * size);
@@ -204,11 +204,13 @@ function sorted(rows, sortKey, isDescending) {
 }
 
 /** Returns the element of a `Table`, its visible rows, and the heading by which it is sorted. */
-function useTable({ columns: optionalColumns, rows, empty, pageSize = 50, rowKey }) {
+function useTable({ columns: optionalColumns, rows, empty, pageSize = 50, rowKey, isInDialog }) {
   const columns = optionalColumns.filter(Boolean);
-  const [order, setOrder] = useState({});
+  const name = !isInDialog && columns.slice(0, 3).map(([heading]) => heading).join();
+  const [order, setOrder] = useKept(name && `order of ${name}`, {});
   const [sortedBy, , , sortKey] = columns.find(([heading, , , key]) => key && heading === order.heading) ?? [];
-  const [visible, pager, selectPage] = usePages(sortKey ? sorted(rows, sortKey, order.isDescending) : rows, pageSize);
+  const ordered = sortKey ? sorted(rows, sortKey, order.isDescending) : rows;
+  const [visible, pager, selectPage] = usePages(ordered, pageSize, name && `page of ${name}`);
   function header([heading, , kind, isSortable]) {
     const isCurrent = heading === sortedBy;
     const direction = order.isDescending ? "descending" : "ascending";
@@ -238,7 +240,7 @@ function useTable({ columns: optionalColumns, rows, empty, pageSize = 50, rowKey
 
 /**
  * A paginated table. `columns` holds `[heading, cell(row), class, sortKey(row)]`, or false for an omitted column.
- * The user can sort by the columns that have a `sortKey`.
+ * The user can sort by the columns that have a `sortKey`. The order and the page are kept, unless the table `isInDialog`.
  */
 export const Table = (properties) => useTable(properties).element;
 
@@ -274,7 +276,7 @@ export function DetailTable({ columns, detailColumns, rows, rowKey, load, empty 
 
 /** Returns a predicate for names, and the search field that controls it. */
 export function useFilter(label) {
-  const [text, setText] = useState("");
+  const [text, setText] = useKept(label, "");
   const onInput = (event) => setText(event.currentTarget.value);
   const input = html`<input type="search" aria-label=${label} placeholder=${label} value=${text} onInput=${onInput} />`;
   return [(name) => name.toLowerCase().includes(text.toLowerCase()), input];
@@ -330,9 +332,6 @@ export function FormDialog({ title, verb, perform, isDangerous, isBlocked, onClo
   `;
 }
 
-/** Whether the first result or error of `usePoll` is still missing. */
-const isLoading = (poll) => poll.data === undefined && !poll.error;
-
 /** Enter in a field that selects or configures something is no answer to the question. */
 const ignoreEnter = (event) => event.key === "Enter" && event.target.matches("input, select") && event.preventDefault();
 
@@ -357,25 +356,37 @@ export function Confirmation({ phrase, isDangerous = true, isBlocked, children, 
 }
 
 /**
- * A `Confirmation` that shows `lead` and then `children(result)` for the result of `preview(signal)`. It cannot be confirmed
- * before that or an error is shown. It loads the preview again when `keys` change. `isPointless(result)` keeps it blocked.
+ * A `Confirmation` that shows `lead` and then `children(result)` for the result of `preview(signal)`, and calls `perform(result)`.
+ * It cannot be confirmed unless a result is shown, nor if `isPointless(result)`. It loads the preview again when `keys` change,
+ * and after `perform` has failed.
  */
-export function PreviewConfirmation({ preview, keys = [], isPointless, lead, children, ...properties }) {
-  const poll = usePoll(preview, keys, null);
+export function PreviewConfirmation({ preview, keys = [], isPointless, perform, lead, children, ...properties }) {
+  const [round, setRound] = useState(0);
+  const repeat = () => setRound((old) => old + 1);
+  const poll = usePoll(preview, [keys, round], null);
+  async function confirm() {
+    try {
+      return await perform(poll.data);
+    } catch (error) {
+      repeat();
+      throw error;
+    }
+  }
   return html`
-    <${Confirmation} ...${properties} isBlocked=${isLoading(poll) || (poll.data && isPointless?.(poll.data))}>
+    <${Confirmation} ...${properties} perform=${confirm} isBlocked=${poll.data === undefined || isPointless?.(poll.data)}>
       ${lead}
       <${Loaded} poll=${poll}>${children}<//>
+      ${poll.error && html`<div><button type="button" onClick=${repeat}>Try again</button></div>`}
     <//>
   `;
 }
 
-/** A button that opens a `Confirmation`, or with a `preview` a `PreviewConfirmation`. */
-export function ConfirmButton(properties) {
+/** A button that opens `dialog`, which is a kind of `Confirmation`. */
+export function ConfirmButton({ dialog, ...properties }) {
   const [isOpen, setOpen] = useState(false);
-  const { verb, preview, isDangerous = true } = properties;
+  const { verb, isDangerous = true } = properties;
   return html`
     <button type="button" class=${isDangerous ? "caution" : ""} onClick=${() => setOpen(true)}>${verb}…</button>
-    ${isOpen && html`<${preview ? PreviewConfirmation : Confirmation} ...${properties} onClose=${() => setOpen(false)} />`}
+    ${isOpen && html`<${dialog} ...${properties} onClose=${() => setOpen(false)} />`}
   `;
 }

@@ -34,7 +34,10 @@ export const time = optional((value) => {
   return Number.isNaN(date.getTime()) ? `${value} ms` : date.toLocaleString("sv-SE");
 });
 
-export const clock = (ms) => new Date(ms).toLocaleTimeString("sv-SE");
+export const timeOfDay = (ms) => new Date(ms).toLocaleTimeString("sv-SE");
+
+/** Like `time`, but without the date if that is today's. */
+export const clock = (ms) => (new Date(ms).toDateString() === new Date().toDateString() ? timeOfDay(ms) : time(ms));
 
 /** Escapes the characters that are invisible or that reorder the text around them, except newlines and tabs. */
 export function visible(text) {

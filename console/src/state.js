@@ -11,8 +11,9 @@ export const isDenied = (error) => error?.status === 401 || error?.status === 40
 /**
  * Calls `load(signal)` whenever `keys` change, and then repeatedly while the tab is visible, unless `intervalMs` is null.
  * Returns `{ data, loadedAt, error, failedAt, reload }`. After a transient error, `data` is the last successful result.
+ * A change of `changes` has the effect of `reload`.
  */
-export function usePoll(load, keys, intervalMs = INTERVAL_MS) {
+export function usePoll(load, keys, intervalMs = INTERVAL_MS, changes = 0) {
   const id = JSON.stringify(keys);
   const [state, setState] = useState({});
   const [round, setRound] = useState(0);
@@ -43,7 +44,7 @@ export function usePoll(load, keys, intervalMs = INTERVAL_MS) {
       controller.abort();
       clearTimeout(timer);
     };
-  }, [id, round]);
+  }, [id, round, changes]);
 
   return { ...(state.id === id && state), reload: () => setRound((old) => old + 1) };
 }
@@ -67,9 +68,28 @@ export function useAction(perform) {
   return { ...state, run, reset: () => setState({}) };
 }
 
-/** Returns the values of a form, and a function that returns the properties of the input for a name. */
-export function useForm(initial, onChange) {
-  const [values, setValues] = useState(initial);
+/** The values of `useKept` in the current entry of the browser's history. */
+let kept = history.state ?? {};
+addEventListener("popstate", () => (kept = history.state ?? {}));
+
+/**
+ * Like `useState`, for a selection that the page has again after a reload, or when the user returns to it. `name` is unique
+ * on the page. Without one, nothing is kept. What a link should carry belongs in the URL instead.
+ */
+export function useKept(name, initial) {
+  const [local, setLocal] = useState(initial);
+  const [, render] = useState();
+  function keep(next) {
+    kept = { ...kept, [name]: typeof next === "function" ? next(kept[name] ?? initial) : next };
+    render(kept);
+    history.replaceState(kept, "");
+  }
+  return name ? [kept[name] ?? initial, keep] : [local, setLocal];
+}
+
+/** Returns the values of a form, and a function that returns the properties of the input for a name. `keptAs` is for `useKept`. */
+export function useForm(initial, { onChange, keptAs } = {}) {
+  const [values, setValues] = useKept(keptAs, initial);
   const bind = (name) => ({
     value: values[name],
     onInput: ({ currentTarget: { value } }) => {

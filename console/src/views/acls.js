@@ -1,14 +1,13 @@
 // The access rules of one tenant.
 
 import { useState } from "../../vendor/hooks.js";
-import { get, path, post } from "../api.js";
+import { get, path } from "../api.js";
+import { ChangeConfirmation, ChangeForm } from "../changes.js";
 import {
   Badge,
   Card,
   Choice,
-  Confirmation,
   Field,
-  FormDialog,
   Loaded,
   Name,
   Page,
@@ -59,15 +58,14 @@ function CreateAcl({ tenant, onChange, onClose }) {
   const operations = OPERATIONS[form.resource_type];
   const operation = operations.includes(form.operation) ? form.operation : operations[0];
   const isCluster = form.resource_type === "cluster";
-  async function create() {
+  function change() {
     const trimmed = Object.fromEntries(Object.entries(form).map(([name, text]) => [name, text.trim()]));
     const acl = { ...trimmed, operation, ...(isCluster && CLUSTER) };
     checkResource(acl);
-    await post(path`v1/tenants/${tenant}/acls`, { acls: [acl] });
-    onChange();
+    return { method: "POST", url: path`v1/tenants/${tenant}/acls`, body: { acls: [acl] } };
   }
   return html`
-    <${FormDialog} title="Create an ACL in ${tenant}" verb="Create" perform=${create} onClose=${onClose}>
+    <${ChangeForm} title="Create an ACL in ${tenant}" verb="Create" change=${change} onChange=${onChange} onClose=${onClose}>
       <${Field} label="User"><input required autofocus placeholder="a name, or * for all" ...${bind("user")} /><//>
       <div class="fields even">
         <${Choice} label="Permission" options=${["allow", "deny"]} ...${bind("permission")} />
@@ -88,8 +86,8 @@ function CreateAcl({ tenant, onChange, onClose }) {
 }
 
 const DeleteAcl = ({ tenant, acl, onChange, onClose }) => html`
-  <${Confirmation} title="Delete this ACL?" verb="Delete ACL" onClose=${onClose}
-    perform=${() => post(path`v1/tenants/${tenant}/acls:delete`, { filters: [acl] }).then(onChange)}>
+  <${ChangeConfirmation} title="Delete this ACL?" verb="Delete ACL" onChange=${onChange} onClose=${onClose}
+    change=${() => ({ method: "POST", url: path`v1/tenants/${tenant}/acls:delete`, body: { filters: [acl] } })}>
     <p>
       It ${acl.permission === "allow" ? "allows" : "denies"} <strong><${Name} value=${acl.user} /></strong> the
       operation ${acl.operation} on the ${acl.resource_type}${acl.pattern_type === "prefixed" ? " prefix " : " "}

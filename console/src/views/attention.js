@@ -34,18 +34,20 @@ function Subject({ finding, identity, may }) {
     const label = `Tenant ${finding.tenant}`;
     return may("tenant", "describe") ? html`<a href=${link("tenant", { tenant: finding.tenant })}>${label}</a>` : label;
   }
-  return kind === "health" ? html`<a href=${link("cluster")}>The cluster</a>` : html`<a href=${link("groups")}>Other groups</a>`;
+  return ["health", "alert"].includes(kind) ? html`<a href=${link("cluster")}>The cluster</a>` : html`<a href=${link("groups")}>Other groups</a>`;
 }
 
-function FindingList({ findings, ...session }) {
-  const [visible, pager] = usePages(findings, PAGE_SIZE);
+/** `subject(finding)` names what a finding is about, and `action(finding)` may offer a remedy. */
+export function FindingList({ findings, subject, action }) {
+  const [visible, pager] = usePages(findings, PAGE_SIZE, "findings");
   if (findings.length === 0) return html`<p class="muted">Nothing needs attention.</p>`;
   const item = (finding) => html`
     <li>
       <${Badge} tone=${TONES[finding.severity]}>${finding.severity}<//>
       <div>
-        <p><strong><${Subject} finding=${finding} ...${session} /></strong>: ${format.clip(finding.problem, 2000)}</p>
+        <p><strong>${subject(finding)}</strong>: ${format.clip(finding.problem, 2000)}</p>
         <p class="muted">Next: ${withCode(finding.remedy)}</p>
+        ${action?.(finding)}
       </div>
     </li>
   `;
@@ -54,6 +56,8 @@ function FindingList({ findings, ...session }) {
 
 export const Attention = ({ poll, ...session }) => html`
   <${Card} title="Needs attention">
-    <${Loaded} poll=${poll}>${(findings) => html`<${FindingList} findings=${findings} ...${session} />`}<//>
+    <${Loaded} poll=${poll}>
+      ${(findings) => html`<${FindingList} findings=${findings} subject=${(it) => html`<${Subject} finding=${it} ...${session} />`} />`}
+    <//>
   <//>
 `;

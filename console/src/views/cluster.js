@@ -1,6 +1,7 @@
 // The drives of all brokers, the progress of a rebalance, and the tab for the cluster's settings.
 
-import { get, post } from "../api.js";
+import { get } from "../api.js";
+import { ChangeConfirmation } from "../changes.js";
 import {
   Badge,
   Card,
@@ -130,13 +131,14 @@ function Rebalance({ may }) {
   const plan = useAction(() => get("v1/cluster/rebalance/plan"));
   const state = poll.data?.state;
   const mayChange = may("cluster", "alter_cluster");
-  async function send(change) {
-    await post("v1/cluster/changes", { change });
+  const request = (change) => () => ({ method: "POST", url: "v1/cluster/changes", body: { change } });
+  function onChange() {
     plan.reset();
     poll.reload();
   }
   const cancellation = html`
-    <${ConfirmButton} title="Cancel the rebalance?" verb="Cancel rebalance" perform=${() => send("cancel_rebalance")}>
+    <${ConfirmButton} dialog=${ChangeConfirmation} title="Cancel the rebalance?" verb="Cancel rebalance"
+      change=${request("cancel_rebalance")} onChange=${onChange}>
       <p>This discards the unfinished moves, and suspends automatic rebalancing until you start a rebalance.</p>
     <//>
   `;
@@ -146,7 +148,8 @@ function Rebalance({ may }) {
     ${state === "running" ? mayChange && cancellation : preview}
   `;
   const start = () => html`
-    <${ConfirmButton} title="Start a rebalance?" verb="Start rebalance" isDangerous=${false} perform=${() => send("rebalance")}>
+    <${ConfirmButton} dialog=${ChangeConfirmation} title="Start a rebalance?" verb="Start rebalance" isDangerous=${false}
+      change=${request("rebalance")} onChange=${onChange}>
       <p>${planSummary(plan.result)}</p>
     <//>
   `;

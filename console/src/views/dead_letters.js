@@ -2,14 +2,14 @@
 
 import { useEffect, useState } from "../../vendor/hooks.js";
 import { get, path, post } from "../api.js";
+import { ChangeConfirmation } from "../changes.js";
 import {
   Badge,
   Card,
-  ConfirmButton,
+  Choice,
   Confirmation,
   Empty,
   ErrorNotice,
-  ExactField,
   Field,
   IntegerField,
   Loaded,
@@ -22,16 +22,17 @@ import {
 } from "../components.js";
 import * as format from "../format.js";
 import { applyEdit, joinLines, splitLines } from "../line_endings.js";
+import { postPages, sortableUnlessPaged, usePagedList } from "../paging.js";
 import { usePermissions } from "../permissions.js";
 import { withStoredKey } from "../schemas.js";
-import { isDenied, useAction, useForm, usePoll } from "../state.js";
-import { parseInteger, parseTime } from "../units.js";
-import { shareTotal, topicsOf } from "./groups.js";
-import { Key, MessageDialog, OffsetButton, keyOf } from "./message.js";
+import { isDenied, link, useAction, useForm, usePoll } from "../state.js";
+import { parseInteger } from "../units.js";
+import { FilterForm, filterOfUrl } from "./filter.js";
+import { topicsOf, waitingDeadLetters } from "./groups.js";
+import { Failure, Key, MessageDialog, MessageName, OffsetButton, keyOf } from "./message.js";
+import { PausedKeys } from "./paused_keys.js";
 
-const PAGE_SIZE = 20;
-/** A list truncates keys to 256 bytes, so a key with this many characters may be incomplete. */
-const LISTED_KEY_LENGTH_MIN = 64;
+const FILTER_FIELDS = ["key", "class", "from"];
 const REDRIVE_TONES = { running: "accent", paused: "warning", completed: "good", nothing_redriven: "warning" };
 /** The tone and the explanation of each status in which a dead letter can no longer be redriven to its group. */
 const FINAL_STATUSES = {
@@ -41,39 +42,34 @@ const FINAL_STATUSES = {
   obsolete: ["", "The group no longer expects it, for example after a reset."],
 };
 
-const failure = (it, length = 160) =>
-  html`<span title=${format.visible(it.error ?? "")}>
-    <${Badge}>${it.error_class}<//> <${Name} value=${it.error ?? ""} length=${length} />
-  </span>`;
-const onlyMessage = ({ partition, offset }) => ({ partition, from_offset: offset, to_offset: BigInt(offset) + 1n });
+const isFiltered = (filter) => Object.values(filter).some((value) => value !== undefined);
 
-/** Polls one page of a list whose pages the broker selects. Returns the poll and the controls that select a page. */
-function usePagedList(url, query, intervalMs) {
-  const [tokens, setTokens] = useState([]);
-  const page = { ...query, page_size: PAGE_SIZE, page_token: tokens.at(-1) };
-  const poll = usePoll((signal) => get(url, { query: page, signal }), [url, page], intervalMs);
-  const next = poll.data?.next_page_token;
-  const controls = html`
-    <div class="pager">
-      <span class="muted">Page ${tokens.length + 1}</span>
-      <button disabled=${tokens.length === 0} onClick=${() => setTokens(tokens.slice(0, -1))}>Previous</button>
-      <button disabled=${!next} onClick=${() => setTokens([...tokens, next])}>Next</button>
-    </div>
-  `;
-  return [poll, (tokens.length > 0 || Boolean(next)) && controls];
+/** The fields of a request for a selection, which is `{ message }` or `{ filter }`. */
+function fieldsOf(topic, { message, filter }) {
+  if (!message) return { topic, ...filter };
+  return { topic, partition: message.partition, from_offset: message.offset, to_offset: BigInt(message.offset) + 1n };
 }
 
-/** Sorting one of several pages would suggest an order of the whole list. */
-const sortableUnlessPaged = (columns, pager) => (pager ? columns.map((column) => column && column.slice(0, 3)) : columns);
+/** Says in a question what a selection covers. */
+function SelectionName({ topic, selection: { message, filter } }) {
+  if (message) return html`<p>This concerns the <${MessageName} message=${{ ...message, topic }} noun="dead letter" />.</p>`;
+  const key = keyOf(filter) !== undefined && html` of the key <${Key} message=${{ ...filter, topic }} />`;
+  const errorClass = filter.error_class && ` with the error class ${filter.error_class}`;
+  const since = filter.from_ms !== undefined && ` since ${format.time(filter.from_ms)}`;
+  return html`<p>
+    This concerns ${isFiltered(filter) ? "the" : "all"} dead letters${key} in the topic <strong><${Name} value=${topic} /></strong>${errorClass}${since}.
+  </p>`;
+}
 
-/** Counts the dead letters that `filter` selects, and starts a redrive once the user confirms. */
-function RedriveDialog({ group, topic, filter, onStart, onClose }) {
+/** Counts the dead letters of a selection, and starts a redrive once the user confirms. */
+function RedriveDialog({ group, topic, selection, onChange, onClose }) {
+  const selected = fieldsOf(topic, selection);
   const url = path`v1/groups/${group.group}/redrives`;
   const [form, bind] = useForm({ rate: "100", shadow: "" });
   const shadow_group = form.shadow.trim() || undefined;
-  async function start() {
-    await post(url, { topic, ...filter, rate_per_s: parseInteger(form.rate, "the rate"), shadow_group });
-    onStart();
+  async function start({ scope }) {
+    await post(url, { ...selected, scope, rate_per_s: parseInteger(form.rate, "the rate"), shadow_group });
+    onChange();
   }
   const isShare = group.type === "share";
   const isPointless = ({ eligible, truncated }) => eligible === 0 && !truncated && isShare && !shadow_group;
@@ -90,6 +86,7 @@ function RedriveDialog({ group, topic, filter, onStart, onClose }) {
     </p>`;
   }
   const fields = html`
+    <${SelectionName} topic=${topic} selection=${selection} />
     <${IntegerField} label="Messages per second" required ...${bind("rate")} />
     <${Field} label="Deliver copies to a shadow group instead${isShare ? " (optional)" : ""}">
       <input required=${!isShare} ...${bind("shadow")} />
@@ -97,34 +94,23 @@ function RedriveDialog({ group, topic, filter, onStart, onClose }) {
   `;
   return html`
     <${PreviewConfirmation} title="Redrive dead letters?" verb="Redrive" perform=${start} onClose=${onClose} lead=${fields}
-      preview=${(signal) => post(url, { topic, ...filter, dry_run: true }, { signal })} isPointless=${isPointless}>
+      preview=${(signal) => post(url, { ...selected, dry_run: true }, { signal })} isPointless=${isPointless}>
       ${summary}
     <//>
   `;
 }
 
-/** Repeats a request with each `next_page_token`, and returns all responses. */
-async function postPages(address, body, signal) {
-  const pages = [];
-  do {
-    pages.push(await post(address, { ...body, page_token: pages.at(-1)?.next_page_token }, { signal }));
-  } while (pages.at(-1).next_page_token);
-  return pages;
-}
-
-/** Counts the waiting dead letters that `filter` selects, and gives them up once the user confirms. */
-function DiscardDialog({ group, topic, filter, onDiscard, onClose }) {
-  const send = (body, signal) => postPages(path`v1/groups/${group.group}/dead-letters:discard`, { topic, ...filter, ...body }, signal);
-  // The confirmation covers no message that fails after the count.
-  const [to_ms, setEnd] = useState(filter.to_ms);
-  const count = async (signal) => {
+/** Counts the open dead letters of a selection, and gives those up once the user confirms. */
+function DiscardDialog({ group, topic, selection, onChange, onClose }) {
+  const url = path`v1/groups/${group.group}/dead-letters:discard`;
+  const send = (body, signal) => postPages(url, { ...fieldsOf(topic, selection), ...body }, signal);
+  async function count(signal) {
     const pages = await send({ dry_run: true }, signal);
-    setEnd(Math.max(0, ...pages.map((page) => page.last_failed_ms + 1)));
-    return { discarded: pages.reduce((sum, page) => sum + page.discarded, 0) };
-  };
+    return { discarded: format.sum(pages, (page) => page.discarded), scope: pages[0].scope };
+  }
   return html`
-    <${PreviewConfirmation} title="Discard dead letters?" verb="Discard" perform=${() => send({ to_ms }).then(onDiscard)} onClose=${onClose}
-      preview=${count} isPointless=${({ discarded }) => discarded === 0}>
+    <${PreviewConfirmation} title="Discard dead letters?" verb="Discard" lead=${html`<${SelectionName} topic=${topic} selection=${selection} />`}
+      preview=${count} isPointless=${({ discarded }) => discarded === 0} perform=${({ scope }) => send({ scope }).then(onChange)} onClose=${onClose}>
       ${({ discarded }) => html`<p>
         The group gives up <strong>${format.plural(discarded, "waiting dead letter")}</strong> for good. A discarded message
         cannot be redriven to this group, and a key that it has paused continues without it.
@@ -133,170 +119,56 @@ function DiscardDialog({ group, topic, filter, onDiscard, onClose }) {
   `;
 }
 
-/** The fields of a request that select a listed key. */
-async function selectKey(topic, paused) {
-  const { partition, offset } = paused;
-  const listed = paused.message_key ?? paused.message_key_base64 ?? "";
-  const original = () => get(path`v1/topics/${topic}/partitions/${partition}/messages/${offset}`).catch(() => paused);
-  const { message_key, message_key_base64 } = listed.length < LISTED_KEY_LENGTH_MIN ? paused : await original();
-  return { topic, partition, message_key: message_key ?? undefined, message_key_base64 };
-}
-
-const skip = async (group, topic, paused) =>
-  post(path`v1/groups/${group.group}/keys:skip`, { ...(await selectKey(topic, paused)), offset: paused.offset });
-
-const retry = (group, body) => post(path`v1/groups/${group.group}/messages:retry`, body);
-
-/** Makes all retries of a share group due. It is offered while there are any, and then says how many it found. */
-export function RetryButton({ group, onRetry }) {
-  const [retried, setRetried] = useState(null);
-  async function perform() {
-    setRetried((await retry(group, {})).retried);
-    onRetry();
-  }
-  return html`
-    ${retried !== null && html`<span role="status"><${Badge}>${format.plural(retried, "message")} made due<//></span>`}
-    ${
-      shareTotal(group, "retrying") !== 0 &&
-      html`<${ConfirmButton} title="Retry all messages now?" verb="Retry all now" isDangerous=${false} perform=${perform}>
-        <p>The messages that wait for a retry become due at once. Each that fails again uses an attempt. Dead letters need a redrive.</p>
-      <//>`
-    }
-  `;
-}
-
-function RetryKeyButton({ group, topic, paused, onRetry }) {
-  const action = useAction(async () => retry(group, await selectKey(topic, paused)).then(onRetry));
-  return html`
-    <button disabled=${action.isRunning} onClick=${action.run}>Retry now</button>
-    <${ErrorNotice} error=${action.error} isChange />
-  `;
-}
-
-/** Sends `keys:skip-matching` for every page, and returns the number of keys in the responses. */
-async function skipMatching(group, body, signal) {
-  const pages = await postPages(path`v1/groups/${group.group}/keys:skip-matching`, body, signal);
-  return pages.reduce((sum, page) => sum + page.paused.length, 0);
-}
-
-/** Counts the paused keys that a filter selects, and skips their dead letters once the user confirms. */
-function SkipMatchingDialog({ group, topic, onSkip, onClose }) {
-  const [form, bind] = useForm({ prefix: "", error: "" });
-  const body = { topic, key_prefix: form.prefix || undefined, error_contains: form.error || undefined };
-  const fields = html`
-    <${ExactField} label="Key starts with" placeholder="any" ...${bind("prefix")} />
-    <${ExactField} label="Error contains" placeholder="any" ...${bind("error")} />
-  `;
-  return html`
-    <${PreviewConfirmation} title="Skip the matching dead letters?" verb="Skip messages" onClose=${onClose} lead=${fields}
-      preview=${(signal) => skipMatching(group, { ...body, dry_run: true }, signal)} keys=${[body]}
-      perform=${() => skipMatching(group, body).then(onSkip)}>
-      ${(keys) => html`<p>
-        The group gives up the dead letters of <strong>${format.plural(keys, "paused key")}</strong>. A skipped message cannot
-        be redriven to this group.
-      </p>`}
-    <//>
-  `;
-}
-
-function PausedKeys({ group, topic, mayChange, onRedrive }) {
-  const [poll, pager] = usePagedList(path`v1/groups/${group.group}/paused-keys`, { topic }, 3_000);
-  const [skipped, setSkipped] = useState(null);
-  const [isFiltering, setFiltering] = useState(false);
-  const skipMany = mayChange && poll.data?.paused.length > 0 && html`<button onClick=${() => setFiltering(true)}>Skip matching…</button>`;
-  const hasDeadLetter = (it) => it.retry_at_ms === null && it.lost === 0;
-  const actions = (it) => html`
-    <div class="actions end nowrap">
-      ${onRedrive && hasDeadLetter(it) && html`<button onClick=${() => onRedrive(onlyMessage(it))}>Redrive…</button>`}
-      ${it.retry_at_ms !== null && html`<${RetryKeyButton} group=${group} topic=${topic} paused=${it} onRetry=${poll.reload} />`}
-      <button class="caution" onClick=${() => setSkipped(it)}>Skip…</button>
-    </div>
-  `;
-  const state = ({ waits_for, retry_at_ms, error_class, lost }) => {
-    if (lost > 0) return `gap: ${format.plural(lost, "message")} deleted before delivery`;
-    if (waits_for) {
-      const delay = retry_at_ms === null ? "" : `, delayed until ${format.clock(Number(retry_at_ms))}`;
-      return `held for partition ${waits_for.partition}, offset ${format.offset(waits_for.offset)}${delay}`;
-    }
-    if (!error_class) return `delayed until ${format.clock(Number(retry_at_ms))}`;
-    return retry_at_ms === null ? "dead-lettered" : `retry at ${format.clock(Number(retry_at_ms))}`;
-  };
-  const columns = [
-    ["Key", (it) => html`<${Key} message=${{ ...it, topic }} />`, "key", keyOf],
-    numberColumn("Partition", (it) => it.partition, String),
-    numberColumn("Offset", (it) => it.offset, format.offset),
-    numberColumn("Attempts", (it) => it.attempts, String),
-    numberColumn("Waiting", (it) => it.waiting),
-    ["State", state, "state"],
-    ["Last error", (key) => (key.error_class ? failure(key) : "–"), "preview"],
-    mayChange && ["Actions", (key) => (key.waits_for ? "–" : actions(key)), "number"],
-  ];
-  const rowKey = (it) => `${it.partition}/${it.offset}`;
-  return html`
-    <${Card} title="Paused keys" note="Later messages of these keys wait for a failed or delayed one" actions=${skipMany}>
-      ${
-        isFiltering &&
-        html`<${SkipMatchingDialog} group=${group} topic=${topic} onSkip=${poll.reload} onClose=${() => setFiltering(false)} />`
-      }
-      <${Loaded} poll=${poll}>
-        ${({ paused }) => html`<${Table} columns=${sortableUnlessPaged(columns, pager)} rows=${paused}
-          rowKey=${rowKey} empty="No key is paused." />`}
-      <//>
-      ${pager}
-      ${
-        skipped &&
-        html`<${Confirmation} title="Skip the failed message?" verb="Skip message" onClose=${() => setSkipped(null)}
-        perform=${() => skip(group, topic, skipped).then(poll.reload)}>
-        <p>
-          The group gives up the message that blocks the key <${Key} message=${skipped} /> in
-          partition ${skipped.partition}, and continues with ${format.plural(skipped.waiting, "waiting message")}. A
-          skipped message cannot be redriven to this group.
-        </p>
-      <//>`
-      }
-    <//>
-  `;
-}
-
 const HISTORY_COLUMNS = [
   numberColumn("Attempt", (it) => it.attempt, String),
   ["Failed", (it) => format.time(it.failed_ms), "nowrap", (it) => it.failed_ms],
-  ["Error", (it) => failure(it, 1024)],
+  ["Error", (it) => html`<${Failure} ...${it} length=${1024} />`],
 ];
 
 /** Redrives a dead letter with a text payload that the user has edited. */
-function CorrectionDialog({ group, topic, deadLetter, onCorrect, onClose }) {
+function CorrectionDialog({ group, topic, selection, onChange, onClose }) {
+  const deadLetter = selection.message;
   const [lines, setLines] = useState(() => splitLines(deadLetter.payload));
   const edit = ({ currentTarget: { value, selectionEnd } }) => setLines((old) => applyEdit(old, value, selectionEnd));
   const { dead_letter_partition, dead_letter_offset } = deadLetter;
   const body = { topic, dead_letter_partition, dead_letter_offset, payload: joinLines(lines) };
   return html`
     <${Confirmation} title="Redrive with another payload?" verb="Redrive" onClose=${onClose}
-      perform=${() => post(path`v1/groups/${group.group}/dead-letters:correct`, body).then(onCorrect)}>
+      perform=${() => post(path`v1/groups/${group.group}/dead-letters:correct`, body).then(onChange)}>
+      <${SelectionName} topic=${topic} selection=${selection} />
       <p>The message keeps its id, key and headers. Only this group receives the new payload.</p>
       <${Field} label="Payload"><textarea rows="10" spellcheck=${false} value=${lines.text} onInput=${edit} /><//>
     <//>
   `;
 }
 
-/** `changes` counts the discards, each of which reloads the list. */
-function DeadLetterList({ group, topic, filter, changes, onRedrive, onDiscard, onDenied }) {
-  // A filtered list scans the dead-letter topic, which counts against the tenant's quota.
-  const [poll, pager] = usePagedList(path`v1/groups/${group.group}/dead-letters`, { topic, ...filter }, 5_000);
+/** Says how many dead letters wait. The open ones are part 0 of the list, so a first page that passes them has them all. */
+function describeWaiting({ rows, start, next }, estimate) {
+  const isFirst = start.part === 0 && !start.token;
+  const listed = rows.filter((it) => it.status === "waiting").length;
+  if (isFirst && next?.part !== 0 && rows.every((it) => it.status)) return `${format.count(listed)} waiting. `;
+  if (estimate > listed) return `About ${format.count(estimate)} waiting. `;
+  return isFirst ? `At least ${format.count(listed)} waiting. ` : "";
+}
+
+/** `ask(dialog, selection)` opens a question, unless the user may change nothing. */
+function DeadLetterList({ group, topic, filter, round, ask, onDenied }) {
+  const queries = [true, false].map((open) => ({ topic, ...filter, open }));
+  const listing = { url: path`v1/groups/${group.group}/dead-letters`, field: "dead_letters", queries };
+  // The list scans the dead-letter topic, which counts against the tenant's quota.
+  const [poll, pager] = usePagedList(listing, { name: "dead letters", round, intervalMs: 5_000 });
   useEffect(() => onDenied(isDenied(poll.error)), [poll.error]);
-  useEffect(() => void (changes > 0 && poll.reload()), [changes]);
   const [opened, open] = useState(null);
-  const [corrected, setCorrected] = useState(null);
   const mayCorrect = usePermissions({ topic }).data?.("topic", "write") && group.type === "share";
-  const actions = (it) => html`
+  const actions = (message) => html`
     <div class="actions end nowrap">
-      <button onClick=${() => onRedrive(onlyMessage(it))}>Redrive…</button>
-      ${mayCorrect && typeof it.payload === "string" && html`<button onClick=${() => setCorrected(it)}>Correct…</button>`}
-      <button class="caution" onClick=${() => onDiscard(onlyMessage(it))}>Discard…</button>
+      <button onClick=${() => ask(RedriveDialog, { message })}>Redrive…</button>
+      ${mayCorrect && typeof message.payload === "string" && html`<button onClick=${() => ask(CorrectionDialog, { message })}>Correct…</button>`}
+      <button class="caution" onClick=${() => ask(DiscardDialog, { message })}>Discard…</button>
     </div>
   `;
   function status(it) {
-    if (!it.status || it.status === "waiting") return onRedrive ? actions(it) : html`<${Badge}>${it.status ?? "unknown"}<//>`;
+    if (!it.status || it.status === "waiting") return ask ? actions(it) : html`<${Badge}>${it.status ?? "unknown"}<//>`;
     const [tone, explanation] = FINAL_STATUSES[it.status] ?? [];
     return html`<span title=${explanation}><${Badge} tone=${tone}>${it.status}<//></span>`;
   }
@@ -306,77 +178,34 @@ function DeadLetterList({ group, topic, filter, changes, onRedrive, onDiscard, o
     ["Key", (it) => html`<${Key} message=${it} />`, "key", keyOf],
     ["Failed", (it) => format.time(it.failed_ms), "time", (it) => it.failed_ms],
     numberColumn("Attempts", (it) => it.attempts, String),
-    ["Last error", (it) => failure(it), "preview"],
-    [onRedrive ? "Actions" : "State", status, "number"],
+    ["Last error", (it) => html`<${Failure} ...${it} />`, "preview"],
+    [ask ? "Actions" : "State", status, "number"],
   ];
   const rowKey = (it) => `${it.dead_letter_partition}/${it.dead_letter_offset}`;
-  const table = ({ dead_letters, next_page_token }) => html`
-    <${Table} columns=${sortableUnlessPaged(columns, pager)} rows=${dead_letters} rowKey=${rowKey}
-      empty=${next_page_token ? "Nothing matches on this page. Continue with the next one." : "There are no dead letters."} />
+  // One that is resolved between the two requests of a page is in both responses.
+  const distinct = (rows) => [...new Map(rows.map((it) => [rowKey(it), it])).values()];
+  const none = isFiltered(filter) ? "No dead letter matches the filter." : "There are no dead letters.";
+  const table = ({ rows, next }) => html`
+    <${Table} columns=${sortableUnlessPaged(columns, pager)} rows=${distinct(rows)} rowKey=${rowKey}
+      empty=${next ? "Nothing matches on this page. Continue with the next one." : none} />
   `;
+  const extent = isFiltered(filter) ? "matching" : "all";
+  const selectionActions = html`
+    <button onClick=${() => ask(RedriveDialog, { filter })}>Redrive ${extent}…</button>
+    <button class="caution" onClick=${() => ask(DiscardDialog, { filter })}>Discard ${extent}…</button>
+  `;
+  const waiting = poll.data ? describeWaiting(poll.data, isFiltered(filter) ? null : waitingDeadLetters(group, topic)) : "";
   return html`
-    <${Loaded} poll=${poll}>${table}<//>
-    ${pager}
-    ${
-      corrected &&
-      html`<${CorrectionDialog} group=${group} topic=${topic} deadLetter=${corrected} onCorrect=${poll.reload}
-      onClose=${() => setCorrected(null)} />`
-    }
-    ${
-      opened &&
-      html`<${MessageDialog} message=${opened} onClose=${() => open(null)}>
-      <h3>Attempt history</h3>
-      <${Table} columns=${HISTORY_COLUMNS} rows=${opened.history} empty="No attempts were recorded." />
-    <//>`
-    }
-  `;
-}
-
-function DeadLetterSearch({ group, topic, onRedrive, onDenied }) {
-  const [filter, setFilter] = useState({});
-  const [discarded, setDiscarded] = useState(null);
-  const [changes, setChanges] = useState(0);
-  const [form, bind] = useForm({ key: "", errorClass: "", from: "" });
-  async function* scan() {
-    let page_token;
-    do {
-      const page = await get(path`v1/groups/${group.group}/dead-letters`, { query: { topic, page_token } });
-      if (page.dead_letters.length > 0) yield page.dead_letters;
-      page_token = page.next_page_token;
-    } while (page_token);
-  }
-  const search = useAction(async () => {
-    const from_ms = form.from ? parseTime(form.from) : undefined;
-    const typed = { message_key: form.key || undefined, error_class: form.errorClass || undefined, from_ms };
-    setFilter(await withStoredKey(topic, typed, scan));
-  });
-  const isFiltered = Object.values(filter).some((value) => value !== undefined);
-  const extent = isFiltered ? "matching" : "all";
-  const actions = html`
-    <button onClick=${() => onRedrive(filter)}>Redrive ${extent}…</button>
-    <button class="caution" onClick=${() => setDiscarded(filter)}>Discard ${extent}…</button>
-  `;
-  return html`
-    <${Card} title="Dead letters" note="Open an offset to see the message and its attempt history"
-      actions=${onRedrive && actions}>
-      <form class="fields" onSubmit=${search.run}>
-        <${ExactField} label="Key" placeholder="any" ...${bind("key")} />
-        <${Field} label="Error class">
-          <select ...${bind("errorClass")}>
-            <option value="">any</option>
-            ${["transient", "permanent", "lease_expired"].map((name) => html`<option value=${name}>${name}</option>`)}
-          </select>
-        <//>
-        <${Field} label="Failed since"><input placeholder="1h, or 2026-01-31 12:00" ...${bind("from")} /><//>
-        <button>Filter</button>
-      </form>
-      <${ErrorNotice} error=${search.error} />
-      <${DeadLetterList} key=${JSON.stringify(filter)} group=${group} topic=${topic} filter=${filter}
-        changes=${changes} onRedrive=${onRedrive} onDiscard=${setDiscarded} onDenied=${onDenied} />
+    <${Card} title="Dead letters" note="${waiting}Open an offset to see the message and its attempt history."
+      actions=${ask && selectionActions}>
+      <${Loaded} poll=${poll}>${table}<//>
+      ${pager}
       ${
-        discarded &&
-        html`<${DiscardDialog} group=${group} topic=${topic} filter=${discarded} onDiscard=${() => setChanges(changes + 1)}
-        onClose=${() => setDiscarded(null)} />`
+        opened &&
+        html`<${MessageDialog} message=${opened} onClose=${() => open(null)}>
+          <h3>Attempt history</h3>
+          <${Table} columns=${HISTORY_COLUMNS} rows=${opened.history} empty="No attempts were recorded." isInDialog />
+        <//>`
       }
     <//>
   `;
@@ -395,9 +224,11 @@ function RedriveControls({ redrive, change, onCancel }) {
   `;
 }
 
-function Redrives({ group, topic, mayChange, poll }) {
+function Redrives({ group, topic, mayChange, round }) {
+  const url = path`v1/groups/${group.group}/redrives`;
+  const poll = usePoll((signal) => get(url, { signal }), [], undefined, round);
   const [canceled, setCanceled] = useState(null);
-  const change = ({ id }, verb) => post(path`v1/groups/${group.group}/redrives/${id}:${verb}`, {}).then(poll.reload);
+  const change = ({ id }, verb) => post(`${url}/${id}:${verb}`, {}).then(poll.reload);
   const progress = (field) => (it) => it.progress?.[field];
   const controls = (it) =>
     html`<${RedriveControls} redrive=${it} change=${change} onCancel=${() => setCanceled(it)} />`;
@@ -421,45 +252,73 @@ function Redrives({ group, topic, mayChange, poll }) {
       <${Loaded} poll=${poll}>${table}<//>
       ${
         canceled &&
-        html`<${Confirmation} title="Cancel this redrive?" verb="Cancel redrive" perform=${() => change(canceled, "cancel")}
-        onClose=${() => setCanceled(null)}>
-        <p>The remaining dead letters stay in place. Messages that were already redriven are not recalled.</p>
+        html`<${ChangeConfirmation} title="Cancel this redrive?" verb="Cancel redrive" onChange=${poll.reload} onClose=${() => setCanceled(null)}
+        change=${() => ({ method: "POST", url: `${url}/${canceled.id}:cancel`, body: {} })}>
+        <p>
+          The remaining dead letters of the topic <strong><${Name} value=${topic} /></strong> stay in place. Messages that were
+          already redriven are not recalled.
+        </p>
       <//>`
       }
     <//>
   `;
 }
 
-function TopicFailures({ group, topic, mayChange }) {
-  const [filter, setFilter] = useState(null);
-  const redrives = usePoll((signal) => get(path`v1/groups/${group.group}/redrives`, { signal }), []);
+/** The filter that the URL describes, with the key as the group's dead letters store it. */
+function loadFilter(group, topic, parameters, signal) {
+  async function* scan() {
+    let page_token;
+    do {
+      const page = await get(path`v1/groups/${group.group}/dead-letters`, { query: { topic, page_token }, signal });
+      if (page.dead_letters.length > 0) yield page.dead_letters;
+      page_token = page.next_page_token;
+    } while (page_token);
+  }
+  const { key, encoding, from } = parameters;
+  return withStoredKey(topic, { ...filterOfUrl({ key, encoding, from }), error_class: parameters.class || undefined }, scan);
+}
+
+function TopicFailures({ group, topic, parameters, mayChange }) {
+  const [repeats, setRepeats] = useState(0);
+  const filtering = usePoll(async (signal) => loadFilter(group, topic, parameters, signal), [parameters, repeats], null);
+  // Each change reloads all lists.
+  const [round, setRound] = useState(0);
+  const [asked, setAsked] = useState(null);
   // Like the list, a redrive must read the dead-letter topic, whose name the user may not be allowed to look up.
   const [isListDenied, setListDenied] = useState(false);
-  const scope = { group, topic, mayChange, onRedrive: mayChange && !isListDenied && setFilter };
+  const ask = mayChange && !isListDenied && ((dialog, selection) => setAsked({ dialog, selection }));
+  const scope = { group, topic, mayChange, round, onChange: () => setRound((old) => old + 1) };
+  const lists = (filter) => html`
+    ${group.type === "share" && html`<${PausedKeys} ...${scope} filter=${filter} onRedrive=${ask && ((it) => ask(RedriveDialog, it))} />`}
+    <${DeadLetterList} ...${scope} filter=${filter} ask=${ask} onDenied=${setListDenied} />
+  `;
   return html`
-    ${group.type === "share" && html`<${PausedKeys} ...${scope} />`}
-    <${DeadLetterSearch} ...${scope} onDenied=${setListDenied} />
-    <${Redrives} ...${scope} poll=${redrives} />
-    ${filter && html`<${RedriveDialog} ...${scope} filter=${filter} onStart=${redrives.reload} onClose=${() => setFilter(null)} />`}
+    <${FilterForm} view="group" parameters=${parameters} fields=${FILTER_FIELDS} verb="Filter" onRepeat=${() => setRepeats(repeats + 1)} />
+    <${Loaded} poll=${filtering}>${lists}<//>
+    <${Redrives} ...${scope} />
+    ${asked && html`<${asked.dialog} ...${scope} selection=${asked.selection} onClose=${() => setAsked(null)} />`}
   `;
 }
 
 export function DeadLetters({ group, parameters, may }) {
   const topics = topicsOf(group);
-  const [form, bind] = useForm({ topic: parameters.topic });
-  const topic = topics.includes(form.topic) ? form.topic : topics[0];
+  const { topic } = parameters;
+  const select = (topic) => location.replace(link("group", { ...parameters, topic }));
+  // The URL always names the topic, so that it shows the same one when the group has gained another.
+  const preferred = topics.find((name) => waitingDeadLetters(group, name) > 0) ?? topics[0];
+  useEffect(() => void (!topic && preferred && select(preferred)), [topic, preferred]);
   const onTopic = usePermissions({ topic }).data;
-  if (!topic) return html`<${Empty}>The group reads no topic that you can see.<//>`;
+  if (topics.length === 0) return html`<${Empty}>The group reads no topic that you can see.<//>`;
+  if (!topic) return null;
+  function content() {
+    if (!topics.includes(topic)) return html`<${Empty}>The group does not read this topic. Choose another.<//>`;
+    if (!onTopic?.("topic", "read")) return onTopic && html`<${NotPermitted} needs=${["topic", "read"]} />`;
+    return html`<${TopicFailures} key=${topic} group=${group} topic=${topic} parameters=${parameters} mayChange=${may("group", "read")} />`;
+  }
   return html`
     <div class="fields">
-      <${Field} label="Topic">
-        <select ...${bind("topic")} value=${topic}>${topics.map((name) => html`<option value=${name}>${name}</option>`)}</select>
-      <//>
+      <${Choice} label="Topic" options=${[...new Set([...topics, topic])]} value=${topic} onInput=${(event) => select(event.currentTarget.value)} />
     </div>
-    ${
-      onTopic?.("topic", "read")
-        ? html`<${TopicFailures} key=${topic} group=${group} topic=${topic} mayChange=${may("group", "read")} />`
-        : onTopic && html`<${NotPermitted} needs=${["topic", "read"]} />`
-    }
+    ${content()}
   `;
 }

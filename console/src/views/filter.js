@@ -1,4 +1,4 @@
-// The form that selects messages for a search, a trace or the live tail. Its values are parameters of the page's URL.
+// The form that selects messages for a search, a trace, the live tail or a list of failures. Its values are parameters of the page's URL.
 
 import { useRef } from "../../vendor/hooks.js";
 import { ApiError } from "../api.js";
@@ -20,6 +20,7 @@ const FIELDS = {
 
 /** The fields that are compared with the data of messages, in which a space counts. The others are trimmed. */
 const EXACT_FIELDS = ["key", "id", "text"];
+const ERROR_CLASSES = ["", "transient", "permanent", "lease_expired"];
 const TIME_FIELDS = ["from", "to"];
 
 export const MESSAGE_FIELDS = ["key", "id", "header", "text", "from", "to"];
@@ -48,7 +49,7 @@ function toParameter(name, text) {
 }
 
 /** Like `toFilter`, for a URL that may have been written elsewhere. It fails as the broker does for an invalid filter. */
-function filterOfUrl(parameters) {
+export function filterOfUrl(parameters) {
   try {
     const local = TIME_FIELDS.map((name) => parameters[name] ?? "").find(isLocalTime);
     if (local) throw new Error(`The time ${local} in the URL has no zone. Add one, or submit the form to use yours`);
@@ -64,7 +65,7 @@ export function useMessageFilter(topic, parameters) {
   return async (options) => (stored.current ??= await withKeyInTopic(topic.name, filterOfUrl(parameters), options));
 }
 
-function Form({ parameters, fields, verb, validate, onRepeat }) {
+function Form({ view = "topic", parameters, fields, verb, validate, onRepeat }) {
   const initial = Object.fromEntries(fields.map((name) => [name, parameters[name] ?? ""]));
   const [form, bind] = useForm({ ...initial, encoding: parameters.encoding ?? "text" });
   const submit = useAction(() => {
@@ -72,11 +73,16 @@ function Form({ parameters, fields, verb, validate, onRepeat }) {
     toFilter(values);
     validate?.(values);
     const filled = Object.entries(values).filter(([name, value]) => (name === "encoding" ? value !== "text" : value));
-    const target = link("topic", { topic: parameters.topic, tab: parameters.tab, ...Object.fromEntries(filled) });
-    if (target === link("topic", parameters)) onRepeat?.();
+    const { [view]: name, topic, tab } = parameters;
+    const target = link(view, { [view]: name, topic, tab, ...Object.fromEntries(filled) });
+    if (target === link(view, parameters)) onRepeat?.();
     else location.hash = target;
   });
   function field(name) {
+    if (name === "class") {
+      const option = (value) => html`<option value=${value}>${value || "any"}</option>`;
+      return html`<${Field} label="Error class"><select ...${bind(name)}>${ERROR_CLASSES.map(option)}</select><//>`;
+    }
     const [label, placeholder] = FIELDS[name];
     const input = { placeholder, spellcheck: false, ...bind(name) };
     return html`
@@ -94,5 +100,5 @@ function Form({ parameters, fields, verb, validate, onRepeat }) {
   `;
 }
 
-/** Submitting opens the URL with the new values, or calls `onRepeat` if they are the same. `validate(values)` may throw. */
+/** Submitting opens the URL of `view` with the new values, or calls `onRepeat` if they are the same. `validate(values)` may throw. */
 export const FilterForm = (properties) => html`<${Form} key=${JSON.stringify(properties.parameters)} ...${properties} />`;

@@ -1,6 +1,7 @@
 // One group: its lag and members, and the tabs for dead letters and resets.
 
-import { get, patch, path, request } from "../api.js";
+import { path } from "../api.js";
+import { ChangeConfirmation } from "../changes.js";
 import { Chart } from "../chart.js";
 import {
   Badge,
@@ -21,9 +22,10 @@ import {
 import * as format from "../format.js";
 import { usePermissions } from "../permissions.js";
 import { link, otherTenant, usePoll } from "../state.js";
-import { withCode } from "./attention.js";
-import { DeadLetters, RetryButton } from "./dead_letters.js";
-import { EMPTY_NOTE, FALLING_BEHIND, catchUp, describeGroup, isPaused, lostMessages, shareTotal } from "./groups.js";
+import { FindingList, useFindings, withCode } from "./attention.js";
+import { DeadLetters } from "./dead_letters.js";
+import { EMPTY_NOTE, FALLING_BEHIND, ORDERS, catchUp, describeGroup, isPaused, lostMessages, shareTotal } from "./groups.js";
+import { RetryButton } from "./paused_keys.js";
 import { Reset } from "./reset.js";
 
 const SHARE_COLUMNS = [
@@ -48,7 +50,49 @@ function Blocked({ blocked }) {
   `;
 }
 
-function Lag({ group, tenant, time }) {
+const changeSettings = (group, settings) => ({ method: "PATCH", url: path`v1/groups/${group.group}/settings`, body: { settings } });
+
+/** The kinds of finding that end when retention no longer waits for the group. */
+const HOLDING_KINDS = ["held_data", "publishes_refused"];
+
+const ReleaseButton = ({ group, onChange }) => html`
+  <${ConfirmButton} dialog=${ChangeConfirmation} title="Release the held data?" verb="Release held data"
+    change=${() => changeSettings(group, { "corelog.retention.wait": "false" })} onChange=${onChange}>
+    <p>
+      From now on, retention does not wait for <strong><${Name} value=${group.group} /></strong> in any topic. This sets the
+      group's <code>corelog.retention.wait</code> to false.
+    </p>
+  <//>
+`;
+
+/** What the overview says about the group. */
+function Findings({ group, tenant, identity, may }) {
+  const poll = useFindings();
+  const findings = poll.data?.filter((it) => it.group === group.group && it.tenant === (tenant ?? identity.tenant));
+  if (!findings?.length && !poll.error) return null;
+  const subject = ({ topic }) => html`On <${TopicLink} topic=${topic} tenant=${tenant} />`;
+  const action = ({ kind }) =>
+    HOLDING_KINDS.includes(kind) && may("group", "alter_configs") && html`<${ReleaseButton} group=${group} onChange=${poll.reload} />`;
+  return html`
+    <${Card} title="Needs attention">
+      <${Loaded} poll=${poll}>${() => html`<${FindingList} findings=${findings} subject=${subject} action=${action} />`}<//>
+    <//>
+  `;
+}
+
+const ORDER_SOURCES = { group: "the group's setting", topic: "the topic's setting", default: "the default" };
+
+function Orders({ orders, tenant }) {
+  const columns = [
+    ["Topic", (it) => html`<${TopicLink} topic=${it.topic} tenant=${tenant} />`, "", (it) => it.topic],
+    ["Order", (it) => html`<${Badge} tone="accent">${it.order}<//>`],
+    ["Comes from", (it) => ORDER_SOURCES[it.source] ?? it.source, "nowrap"],
+    ["Meaning", (it) => ORDERS[it.order]],
+  ];
+  return html`<${Card} title="Order"><${Table} columns=${columns} rows=${orders} rowKey=${(it) => it.topic} /><//>`;
+}
+
+function Lag({ group, tenant, time, identity, may }) {
   const isShare = group.type === "share";
   const expired = lostMessages(group);
   const unknown = group.partitions.filter((partition) => partition.lag_records == null).length;
@@ -77,11 +121,13 @@ function Lag({ group, tenant, time }) {
     }
     ${unknown > 0 && html`<${Notice} tone="warning">The lag of ${format.plural(unknown, "partition")} is unknown.<//>`}
     <${Stats} items=${stats} />
+    <${Findings} group=${group} tenant=${tenant} identity=${identity} may=${may} />
     ${group.blocked?.length > 0 && html`<${Blocked} blocked=${group.blocked} />`}
     <${Card} title="Lag over time" note=${!isShare && group.state === "Empty" && EMPTY_NOTE}>
       <${Chart} id="group/${tenant}/${group.group}" title="Messages" labels=${["lag"]} time=${time} values=${[lag]}
         format=${format.count} />
     <//>
+    ${group.orders?.length > 0 && html`<${Orders} orders=${group.orders} tenant=${tenant} />`}
     <${Card} title="Partitions">
       <${Table} columns=${columns} rows=${rows} empty="The group has no assigned partitions and no offsets." />
     <//>
@@ -122,9 +168,9 @@ function PauseButton({ group, onChange }) {
   const resumes = isPaused(group);
   const settings = { "corelog.paused": resumes ? null : "true" };
   const verb = resumes ? "Resume" : "Pause";
-  const perform = () => patch(path`v1/groups/${group.group}/settings`, { settings }).then(onChange);
   return html`
-    <${ConfirmButton} title="${verb} this group?" verb="${verb} group" isDangerous=${!resumes} perform=${perform}>
+    <${ConfirmButton} dialog=${ChangeConfirmation} title="${verb} this group?" verb="${verb} group" isDangerous=${!resumes}
+      change=${() => changeSettings(group, settings)} onChange=${onChange}>
       <p>While the group is paused, its workers receive no messages, and can still settle those that they hold.</p>
     <//>
   `;
@@ -147,15 +193,10 @@ export function Group({ parameters, identity }) {
   const permissions = usePermissions({ group: name });
   // A change would reach the group of that name in the user's own tenant.
   const may = tenant ? () => false : permissions.data;
-  async function remove() {
-    await request("DELETE", path`v1/groups/${name}`);
-    location.hash = link("groups");
-  }
-  const lead = html`<p>This deletes the offsets, delivery state and settings of <strong><${Name} value=${name} /></strong>.</p>`;
   const deletion = html`
-    <${ConfirmButton} title="Delete this group?" verb="Delete group" perform=${remove} lead=${lead}
-      preview=${(signal) => get(path`v1/groups/${name}/deletion-preview`, { signal })}>
-      ${({ warning }) => warning && html`<${Notice} tone="warning">${format.sentence(warning)}<//>`}
+    <${ConfirmButton} dialog=${ChangeConfirmation} title="Delete this group?" verb="Delete group"
+      change=${() => ({ method: "DELETE", url: path`v1/groups/${name}` })} onChange=${() => (location.hash = link("groups"))}>
+      <p>This deletes the offsets, delivery state and settings of <strong><${Name} value=${name} /></strong>.</p>
     <//>
   `;
   const pausing =
@@ -168,11 +209,11 @@ export function Group({ parameters, identity }) {
     html`<${RetryButton} group=${poll.data} onRetry=${poll.reload} />`;
   const paused = poll.data && isPaused(poll.data) && html`<${Badge} tone="warning">paused<//>`;
   const actions = html`<${Badge}>${poll.data?.type} group<//>${paused}${retrying}${pausing}${may?.("group", "delete") && deletion}`;
-  const href = (tab) => link("group", { group: name, tenant, tab });
+  const href = (tab) => link("group", { group: name, tenant, topic: parameters.topic, tab });
   const content = (Content) => html`
     <${Loaded} poll=${poll}>
       ${(group) => html`<${Content} group=${group} tenant=${tenant} onChange=${poll.reload} time=${poll.loadedAt}
-        parameters=${parameters} may=${may} />`}
+        parameters=${parameters} identity=${identity} may=${may} />`}
     <//>
   `;
   return html`

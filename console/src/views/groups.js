@@ -33,7 +33,16 @@ const STALLS = {
   dead_letter_rate: "stalled",
   dead_letter_topic: "stalled",
   state_limit: "stalled",
+  disk_space: "stalled",
   unreadable: "stalled",
+};
+
+/** What each order means for a share group. */
+export const ORDERS = {
+  none: "While a message is retried, later ones proceed. For independent jobs.",
+  key: "While a message is retried, later ones of its key wait. For the events of an account or a device.",
+  partition: "While a message is retried, its whole partition waits. For order across keys.",
+  version: "Later messages proceed, and each has a version. For sinks that ignore a write with an older version.",
 };
 
 export const FALLING_BEHIND = "falling behind";
@@ -41,6 +50,9 @@ export const EMPTY_NOTE = "A group is Empty if it has no members. HTTP clients c
 
 export const shareTotal = (group, field) =>
   format.total(group.partitions, (partition) => partition.share?.[field] ?? (partition.error ? null : 0));
+/** An estimate for one `topic`, or for all. */
+export const waitingDeadLetters = (group, topic) =>
+  format.total(group.dead_letters?.filter((it) => !topic || it.topic === topic) ?? [], (it) => it.waiting);
 export const topicsOf = (group) => [...new Set(group.partitions.map((partition) => partition.topic))];
 
 export const describeGroup = (name, signal, tenant) => get(path`v1/groups/${name}`, { query: { tenant }, signal });
@@ -176,18 +188,17 @@ export function Groups(page) {
 export function DeadLetterGroups(page) {
   const count = format.orUnknown(format.count);
   const total = (field) => (group) => shareTotal(group, field);
-  const paused = (keys) => (keys > 0 ? html`<${Badge} tone="warning">${count(keys)}<//>` : count(keys));
+  const marked = (number) => (number > 0 ? html`<${Badge} tone="warning">${count(number)}<//>` : count(number));
   const columns = [
     TOPICS_COLUMN,
     stateColumn(),
     numberColumn("Retrying", total("retrying"), count),
-    numberColumn("Paused keys", total("paused_keys"), paused),
-    numberColumn("Dead-lettered", total("dead_lettered"), count),
-    numberColumn("Redriven", total("redriven"), count),
+    numberColumn("Paused keys", total("paused_keys"), marked),
+    numberColumn("Waiting dead letters", (group) => waitingDeadLetters(group), marked),
   ];
   return html`
     <${GroupList} ...${page} view="dead-letters" title="Dead letters" heading="Share groups" type="share" tab="dead-letters"
-      columns=${columns} note="The dead letters of a consumer group are on the page of that group"
+      columns=${columns} note="The number of waiting dead letters is an estimate. Those of a consumer group are on the page of that group."
       empty="There are no share groups that you can see." />
   `;
 }

@@ -23,6 +23,9 @@ const TEXT_LENGTH_MAX = 65_536;
 const BASE64_LENGTH_MAX = 8_192;
 const DOWNLOAD_TIMEOUT_MS = 600_000;
 
+/** The query that reads a message again, although its transaction may be open or aborted. */
+export const ANY_TRANSACTION = { isolation: "read_uncommitted" };
+
 const base64Bytes = (text) => (text.length / 4) * 3 - (text.endsWith("==") ? 2 : text.endsWith("=") ? 1 : 0);
 
 /** A field that the API returns as `text` or as `base64`. */
@@ -34,6 +37,10 @@ function Value({ text, base64, length }) {
 
 export const describeError = ({ partition, error }) => `Partition ${partition}: ${error.detail ?? error.title}`;
 export const keyOf = (message) => message.message_key ?? message.message_key_base64;
+
+/** The class and the text of a failed attempt. */
+export const Failure = ({ error_class, error, length = 160 }) =>
+  html`<span title=${format.visible(error ?? "")}><${Badge}>${error_class}<//> <${Name} value=${error ?? ""} length=${length} /></span>`;
 
 /** The result of `decodeField`, or null until it is known. */
 function useDecoded(topic, text, base64, isKey) {
@@ -56,6 +63,12 @@ export function Key({ message, length = 48 }) {
   return html`<${Value} text=${message.message_key} base64=${message.message_key_base64} length=${length} />`;
 }
 
+/** Names a message in a question, after "the". */
+export const MessageName = ({ message, noun = "message" }) => html`
+  ${noun}${keyOf(message) != null && html` of the key <${Key} message=${message} />`} at offset ${format.offset(message.offset)} in
+  partition ${message.partition} of the topic <strong><${Name} value=${message.topic} /></strong>
+`;
+
 function PayloadPreview({ message }) {
   const { payload, payload_base64, payload_ref } = message;
   const decoded = useDecoded(message.topic, payload, payload_base64);
@@ -70,7 +83,7 @@ function PayloadPreview({ message }) {
 async function payloadBlob({ topic, partition, offset, payload, payload_base64, payload_ref }) {
   if (payload_ref) {
     const url = path`v1/topics/${topic}/partitions/${partition}/messages/${offset}`;
-    return get(url, { format: "blob", timeoutMs: DOWNLOAD_TIMEOUT_MS });
+    return get(url, { query: ANY_TRANSACTION, format: "blob", timeoutMs: DOWNLOAD_TIMEOUT_MS });
   }
   const bytes = payload ?? Uint8Array.from(atob(payload_base64), (character) => character.charCodeAt(0));
   return new Blob([bytes], { type: "application/octet-stream" });
@@ -128,7 +141,7 @@ function envelopeProperties({ envelope }) {
 function Envelope({ message: { topic, partition, offset } }) {
   const [isOpen, setOpen] = useState(false);
   const url = () => path`v1/topics/${topic}/partitions/${partition}/messages/${offset}`;
-  const poll = usePoll((signal) => (isOpen ? get(url(), { query: { envelope: true }, signal }) : undefined), [isOpen], null);
+  const poll = usePoll((signal) => (isOpen ? get(url(), { query: { ...ANY_TRANSACTION, envelope: true }, signal }) : undefined), [isOpen], null);
   return html`
     <details onToggle=${(event) => setOpen(event.currentTarget.open)}>
       <summary><strong>Envelope</strong></summary>
@@ -169,7 +182,7 @@ export function MessageDialog({ message, onClose, children }) {
       <${Properties} items=${properties} />
       <${TraceLinks} message=${message} />
       ${children}
-      ${message.headers.length > 0 && html`<${Table} columns=${columns} rows=${message.headers} pageSize=${10} />`}
+      ${message.headers.length > 0 && html`<${Table} columns=${columns} rows=${message.headers} pageSize=${10} isInDialog />`}
       <h3>Payload</h3>
       <${Payload} message=${message} />
       <${Envelope} message=${message} />

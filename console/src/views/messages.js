@@ -21,7 +21,7 @@ const TAIL_BACKLOG_MAX = 500;
 const FILTERED_BACKLOG_MAX = 1_000_000;
 const TAIL_INTERVAL_MS = 500;
 
-const read = (topic, body, signal) => post(path`v1/topics/${topic}/messages:read`, { isolation: "read_uncommitted", ...body }, { signal });
+const read = (topic, body, signal) => post(path`v1/topics/${topic}/messages:read`, body, { signal });
 const newestFirst = (a, b) => Number(b.timestamp_ms) - Number(a.timestamp_ms) || format.distance(a.offset, b.offset);
 
 /** Reads up to `count` messages of a partition from `offset`, or else its last ones. */
@@ -96,7 +96,8 @@ export function Browser({ topic, parameters }) {
     ${partition && pager(page)}
     <${MessageTable} messages=${page.messages} empty="There are no messages here." />
   `;
-  const note = partition ? `Partition ${partition}, in offset order` : "The newest messages of each partition";
+  const shown = partition ? `Partition ${partition}, in offset order` : "The newest messages of each partition";
+  const note = `${shown}. Aborted messages, and all from an open transaction on, appear only in a search.`;
   return html`
     <${Card} title="Messages" note=${note}>
       <${Position} key="${partition}/${offset}" partition=${partition} offset=${offset} onSubmit=${show} />
@@ -130,10 +131,12 @@ async function advance(topic, positions, filter, signal) {
   const body = { positions: requested, filter, max_messages: TAIL_MESSAGES, max_wait_ms: 5_000 };
   const { messages, next_offsets, errors } = await read(topic.name, body, signal);
   signal.throwIfAborted();
-  const backlog = format.sum(next_offsets, (it) => format.distance(it.offset, it.high_watermark ?? it.offset));
+  // The tail starts at the high watermark, which may be past an open transaction.
+  const endOf = (it) => (it.last_stable_offset > it.offset ? it.last_stable_offset : it.offset);
+  const backlog = format.sum(next_offsets, (it) => format.distance(it.offset, endOf(it)));
   const isSelective = filter !== undefined && messages.length < TAIL_MESSAGES;
   const skips = backlog > (isSelective ? FILTERED_BACKLOG_MAX : TAIL_BACKLOG_MAX);
-  for (const it of next_offsets) positions.set(it.partition, skips ? (it.high_watermark ?? it.offset) : it.offset);
+  for (const it of next_offsets) positions.set(it.partition, skips ? endOf(it) : it.offset);
   for (const message of messages) {
     const fields = [message, ...message.headers].flatMap(Object.values);
     message.characters = format.sum(fields, (field) => field?.length);

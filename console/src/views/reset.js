@@ -2,7 +2,8 @@
 
 import { useState } from "../../vendor/hooks.js";
 import { path, post } from "../api.js";
-import { Card, ConfirmButton, ErrorNotice, Field, Name, Notice, Table, html, numberColumn } from "../components.js";
+import { Consequences, previewChange } from "../changes.js";
+import { Card, ConfirmButton, ErrorNotice, Field, Name, Notice, PreviewConfirmation, Table, html, numberColumn } from "../components.js";
 import * as format from "../format.js";
 import { useAction, useForm } from "../state.js";
 import { parseInteger, parseTime } from "../units.js";
@@ -58,35 +59,38 @@ const consequenceNotice = ({ consequences }) =>
 /** The signs of running consumers that are not members. The broker refuses a reset only if there are members. */
 const warningNotices = ({ warnings = [] }) => warnings.map((text) => html`<${Notice} tone="warning">${format.visible(text)}<//>`);
 
-export function Reset({ group, onChange }) {
+export function Reset({ group, parameters, onChange }) {
   const topics = topicsOf(group);
   const [applied, setApplied] = useState(null);
-  const send = (body) => post(path`v1/groups/${group.group}/offsets:reset`, body);
-  const initial = { topic: topics[0] ?? "", target: "earliest", time: "", offset: "", partitions: "" };
-  const [form, bind] = useForm(initial, () => preview.reset());
+  const url = path`v1/groups/${group.group}/offsets:reset`;
+  const dryRun = (body, signal) => post(url, { ...body, dry_run: true }, { signal });
+  const initial = { topic: parameters.topic ?? topics[0] ?? "", target: "earliest", time: "", offset: "", partitions: "" };
+  const [form, bind] = useForm(initial, { onChange: () => preview.reset(), keptAs: "reset" });
   const preview = useAction(async () => {
     setApplied(null);
     const body = toRequest(form);
-    return { ...(await send({ ...body, dry_run: true })), body };
+    return { ...(await dryRun(body)), body };
   });
-  async function apply() {
-    setApplied(await send(preview.result.body));
+  async function apply({ change }) {
+    setApplied(await change.send());
     preview.reset();
     onChange();
   }
   const retained = preview.error?.problem?.retained;
-  // The group may have changed since the preview, so the question repeats the dry run.
-  const confirmation = ({ body }) => html`
-    <${ConfirmButton} title="Reset the offsets?" verb="Reset offsets" perform=${apply} preview=${() => send({ ...body, dry_run: true })}>
-      ${(current) => effects(body, current)}
-    <//>
-  `;
-  const effects = (body, current) => html`
+  // The group may have changed since the preview, so the question counts again.
+  async function count(signal) {
+    const change = await previewChange({ method: "POST", url, body: preview.result.body }, signal);
+    return { change, current: await dryRun(change.body, signal) };
+  }
+  const effects = ({ change, current }) => html`
     ${warningNotices(current)}
-    ${consequenceNotice(current)}
-    <p>The group <strong><${Name} value=${group.group} /></strong> will have ${summary(current.offsets)} of ${body.topic}.</p>
-    ${body.to === "latest" && html`<p>Messages that were published after the preview are also skipped.</p>`}
-    ${body.to.time_ms !== undefined && html`<p>Messages that were published after the preview, but before that time, are also skipped.</p>`}
+    <${Consequences} ...${change} />
+    <p>The group <strong><${Name} value=${group.group} /></strong> will have ${summary(current.offsets)} of ${change.body.topic}.</p>
+  `;
+  const confirmation = html`
+    <${ConfirmButton} dialog=${PreviewConfirmation} title="Reset the offsets?" verb="Reset offsets" preview=${count} perform=${apply}>
+      ${effects}
+    <//>
   `;
   return html`
     <${Card} title="Reset offsets" note="A preview changes nothing">
@@ -125,7 +129,7 @@ export function Reset({ group, onChange }) {
     <//>
     ${
       preview.result &&
-      html`<${Card} title="Preview" note=${summary(preview.result.offsets)} actions=${confirmation(preview.result)}>
+      html`<${Card} title="Preview" note=${summary(preview.result.offsets)} actions=${confirmation}>
       ${warningNotices(preview.result)}
       ${consequenceNotice(preview.result)}
       <${Table} columns=${COLUMNS} rows=${preview.result.offsets} />

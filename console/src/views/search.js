@@ -2,9 +2,8 @@
 
 import { useEffect, useState } from "../../vendor/hooks.js";
 import { path, post, stringify } from "../api.js";
-import { Badge, Card, Empty, ErrorNotice, Meter, Notice, Warnings, html } from "../components.js";
+import { Badge, Card, Empty, ErrorNotice, Meter, Warnings, html } from "../components.js";
 import * as format from "../format.js";
-import { link } from "../state.js";
 import { FilterForm, MESSAGE_FIELDS, hasFilter, useMessageFilter } from "./filter.js";
 import { MessageTable, describeError } from "./message.js";
 
@@ -83,18 +82,10 @@ function Progress({ scan, change }) {
   `;
 }
 
-export const ScopeNotice = ({ scan, topic, parameters }) =>
-  scan.scope === "likely_key" &&
-  scan.progress.partitions < topic.partitions &&
-  html`<${Notice}>
-    This covers the partitions that the usual partitioners choose for the key. If a producer chooses
-    others, <a href=${link("topic", { ...parameters, partitions: "all" })}>search all partitions</a>.
-  <//>`;
-
 function Results({ topic, parameters }) {
   const getFilter = useMessageFilter(topic, parameters);
   const [scan, progress] = useScan(async (cursor, options) => {
-    const body = { filter: await getFilter(options), all_partitions: parameters.partitions === "all", cursor };
+    const body = { filter: await getFilter(options), cursor };
     const page = await post(path`v1/topics/${topic.name}/messages:search`, body, options);
     return { ...page, warnings: page.errors.map(describeError) };
   });
@@ -102,7 +93,6 @@ function Results({ topic, parameters }) {
   return html`
     ${progress}
     <${Warnings} items=${scan.warnings} />
-    <${ScopeNotice} scan=${scan} topic=${topic} parameters=${parameters} />
     <${MessageTable} messages=${scan.messages} empty=${scan.status === "done" ? `${none}.` : `${none} so far.`} />
   `;
 }

@@ -1,20 +1,17 @@
 // The settings of a topic and of the cluster, and the dialog that changes one value.
 
 import { useState } from "../../vendor/hooks.js";
-import { get, getSchemas, patch, path, previewDeletion } from "../api.js";
+import { get, getSchemas, path } from "../api.js";
+import { ChangeForm } from "../changes.js";
 import {
   Badge,
   Card,
   Choice,
-  Confirmation,
   Field,
-  FormDialog,
   IntegerField,
   Loaded,
   Name,
-  Notice,
   RowButton,
-  STAY_OPEN,
   Table,
   html,
   useFilter,
@@ -23,7 +20,6 @@ import { useForm, usePoll } from "../state.js";
 import { formatSetting, parseInteger, parseSetting, settingHint } from "../units.js";
 
 const INTERVAL_MS = 5_000;
-const RETENTION_WAIT = "corelog.retention.wait";
 const VALUE_NAMES = new Map([
   ["", "empty"],
   ["9223372036854775807", "no limit"],
@@ -36,39 +32,22 @@ function useChoices(schema, name) {
 }
 
 /**
- * Edits `setting`, which is `{ name, value, description }`, and calls `save` with the plain value. If `removal` labels that
- * choice, the user can also save null. If `warn(value)` resolves to a warning `{ text, deletesFrom }`, another dialog
- * asks. `deletesFrom` is the topic that loses messages, if any, and the user must type its name.
+ * Edits `setting`, which is `{ name, value, description }`. `change(value)` returns the request that saves the plain value. If
+ * `removal` labels that choice, the user can also save null.
  */
-export function ValueDialog({ setting, schema, removal, save, warn, onClose, children }) {
+export function ValueDialog({ setting, schema, removal, change, onChange, onClose, children }) {
   const { name, value, description } = setting;
   const [form, bind] = useForm({ value: formatSetting(name, value) });
   const [isChecked, setChecked] = useState(false);
   const isRemoved = isChecked && Boolean(removal);
   const choices = useChoices(schema, name);
-  const [asked, ask] = useState(null);
-  async function perform() {
-    const chosen = isRemoved ? null : parseSetting(name, form.value);
-    const warning = await warn?.(chosen);
-    if (!warning) return save(chosen);
-    ask({ chosen, ...warning });
-    return STAY_OPEN;
-  }
-  if (asked) {
-    const { chosen, text, deletesFrom } = asked;
-    const title = chosen === null ? `Reset ${name}?` : `Set ${name} to ${formatSetting(name, chosen) || "the empty value"}?`;
-    // The focus is on the warning or on the field for the name, where a repeated Enter does nothing.
-    return html`
-      <${Confirmation} title=${title} verb=${deletesFrom ? "Save and delete messages" : "Save anyway"} phrase=${deletesFrom}
-        isDangerous=${Boolean(deletesFrom)} perform=${() => save(chosen).then(onClose)} onClose=${() => ask(null)}>
-        <div tabindex="-1" autofocus=${!deletesFrom}><${Notice} tone="warning">${text}<//></div>
-      <//>
-    `;
-  }
+  const chosen = () => (isRemoved ? null : parseSetting(name, form.value));
+  const question = () => (isRemoved ? `Reset ${name}?` : `Set ${name} to ${formatSetting(name, chosen()) || "the empty value"}?`);
   const input = { ...bind("value"), disabled: isRemoved };
   const hint = settingHint(name);
   return html`
-    <${FormDialog} title="Change ${name}" verb="Save" perform=${perform} onClose=${onClose}>
+    <${ChangeForm} title="Change ${name}" verb="Save" change=${() => change(chosen())} question=${question} onChange=${onChange}
+      onClose=${onClose}>
       ${description && html`<p>${description}</p>`}
       ${children}
       ${
@@ -130,17 +109,10 @@ export function TopicSettings({ topic, may }) {
     return settings.map((setting) => ({ ...setting, source: setting.is_default ? "default" : "topic" }));
   }
   const poll = usePoll(load, [], INTERVAL_MS);
-  async function warn(name, value) {
-    const { loss, endsWait } = await previewDeletion(topic.name, { settings: { [name]: value } });
-    // The broker's warning of a loss also says whether the wait ends.
-    if (loss) return { text: loss, deletesFrom: topic.name };
-    const remedy = name === RETENTION_WAIT ? "" : ` To keep the wait, first set ${RETENTION_WAIT} to true.`;
-    return endsWait && { text: `Retention will no longer wait for groups, and will delete messages that they have not finished.${remedy}` };
-  }
   const editor = (setting, onClose) => html`
     <${ValueDialog} setting=${setting} schema="TopicSettingChanges" removal=${!setting.is_default && "Use the default"}
-      save=${(value) => patch(url, { settings: { [setting.name]: value } }).then(poll.reload)}
-      warn=${(value) => warn(setting.name, value)} onClose=${onClose} />
+      change=${(value) => ({ method: "PATCH", url, body: { settings: { [setting.name]: value } } })}
+      onChange=${poll.reload} onClose=${onClose} />
   `;
   return html`<${SettingsCard} poll=${poll} note="The values in effect" editor=${may("topic", "alter_configs") && editor} />`;
 }
@@ -149,14 +121,13 @@ function ClusterSettingDialog({ setting, onChange, onClose }) {
   const [form, bind] = useForm({ broker: "" });
   const typed = form.broker.trim();
   const isStored = typed ? setting.overrides.some((own) => String(own.broker) === typed) : setting.source === "cluster";
-  async function save(value) {
+  function change(value) {
     const broker = typed ? parseInteger(typed, "the broker") : undefined;
-    await patch("v1/cluster/config", { settings: { [setting.name]: value }, broker });
-    onChange();
+    return { method: "PATCH", url: "v1/cluster/config", body: { settings: { [setting.name]: value }, broker } };
   }
   return html`
     <${ValueDialog} setting=${setting} schema="ClusterSettingChanges" removal=${isStored && "Remove the stored value"}
-      save=${save} onClose=${onClose}>
+      change=${change} onChange=${onChange} onClose=${onClose}>
       ${setting.per_broker && html`<${IntegerField} label="Broker" placeholder="all" ...${bind("broker")} />`}
     <//>
   `;

@@ -1,7 +1,7 @@
 // Tenants, and their usage compared with their quotas.
 
 import { useState } from "../../vendor/hooks.js";
-import { get, getSchemas, list, patch, path } from "../api.js";
+import { get, getSchemas, list, path } from "../api.js";
 import {
   Card,
   DetailTable,
@@ -107,20 +107,14 @@ const QUOTA_COLUMNS = [
   numberColumn("Rejections", (row) => row.rejections),
 ];
 
-function QuotaDialog({ tenant, row: { quota, limit, used }, onChange, onClose }) {
-  async function save(value) {
+function QuotaDialog({ tenant, row: { quota, limit }, onChange, onClose }) {
+  function change(value) {
     if (value !== null && !/^\d+$/.test(value)) throw new Error(`Expected a whole number without separators, but found "${value}"`);
-    await patch(path`v1/tenants/${tenant.name}/quotas`, { [quota]: value === null ? null : BigInt(value) });
-    onChange();
-  }
-  function warn(value) {
-    if (!/^\d+$/.test(value) || !(Number(value) < used)) return null;
-    const effect = "Nothing is deleted, but requests that need more are delayed or refused.";
-    return { text: `The tenant already uses ${formatter(quota)(used)}. ${effect}` };
+    return { method: "PATCH", url: path`v1/tenants/${tenant.name}/quotas`, body: { [quota]: value === null ? null : BigInt(value) } };
   }
   return html`
     <${ValueDialog} setting=${{ name: quota, value: String(limit ?? "") }} removal=${limit != null && "Remove the limit"}
-      save=${save} warn=${warn} onClose=${onClose} />
+      change=${change} onChange=${onChange} onClose=${onClose} />
   `;
 }
 

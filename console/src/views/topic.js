@@ -1,7 +1,8 @@
 // One topic: its partitions and hot keys, and the tabs for its messages, groups and settings.
 
 import { useRef } from "../../vendor/hooks.js";
-import { get, path, previewDeletion, request } from "../api.js";
+import { get, path } from "../api.js";
+import { ChangeConfirmation } from "../changes.js";
 import { Chart } from "../chart.js";
 import {
   Badge,
@@ -136,15 +137,10 @@ export function Topic({ parameters }) {
   );
   const permissions = usePermissions({ topic: name });
   const may = permissions.data;
-  async function remove() {
-    await request("DELETE", path`v1/topics/${name}`);
-    location.hash = link("topics");
-  }
-  const lead = html`<p>This deletes <strong><${Name} value=${name} length=${400} /></strong> and all of its messages permanently.</p>`;
   const deletion = html`
-    <${ConfirmButton} title="Delete this topic?" verb="Delete topic" phrase=${name} perform=${remove} lead=${lead}
-      preview=${() => previewDeletion(name, {})}>
-      ${({ loss }) => loss && html`<${Notice} tone="warning">${loss}<//>`}
+    <${ConfirmButton} dialog=${ChangeConfirmation} title="Delete this topic?" verb="Delete topic" phrase=${name}
+      change=${() => ({ method: "DELETE", url: path`v1/topics/${name}` })} onChange=${() => (location.hash = link("topics"))}>
+      <p>This deletes <strong><${Name} value=${name} length=${400} /></strong> and all of its messages permanently.</p>
     <//>
   `;
   const href = (tab) => link("topic", { topic: name, tab });

@@ -1,13 +1,13 @@
 // The list of topics.
 
 import { useRef, useState } from "../../vendor/hooks.js";
-import { list, post } from "../api.js";
+import { list } from "../api.js";
+import { ChangeForm } from "../changes.js";
 import {
   Badge,
   Card,
   Choice,
   Field,
-  FormDialog,
   IntegerField,
   Loaded,
   Page,
@@ -23,17 +23,15 @@ import {
 import * as format from "../format.js";
 import { link, otherTenant, useForm, usePoll } from "../state.js";
 import { formatSetting, parseInteger, parseSetting } from "../units.js";
-import { GroupLink, omissionNote, useReaders } from "./groups.js";
+import { GroupLink, ORDERS, omissionNote, useReaders } from "./groups.js";
 import { TenantSwitch } from "./users.js";
 
 const LISTED_GROUPS_MAX = 3;
 const ORDER = "corelog.order";
-/** What each order means for a share group. */
-const ORDERS = {
-  none: "While a message is retried, later ones proceed. For independent jobs.",
-  key: "While a message is retried, later ones of its key wait. For the events of an account or a device.",
-  partition: "While a message is retried, its whole partition waits. For order across keys.",
-  version: "Later messages proceed, and each has a version. For sinks that ignore a write with an older version.",
+const UNSET_ORDER = "default";
+const ORDER_CHOICES = {
+  [UNSET_ORDER]: "Each share group keeps key order, unless it sets another or a Kafka share consumer starts it.",
+  ...ORDERS,
 };
 
 /** Parses the nonempty lines of `text` as pairs. */
@@ -47,23 +45,23 @@ export function parsePairs(text, separator) {
 }
 
 function CreateTopic({ onClose }) {
-  const [form, bind] = useForm({ name: "", partitions: "1", order: "none", settings: "" });
-  async function create() {
-    const name = form.name.trim();
+  const [form, bind] = useForm({ name: "", partitions: "1", order: UNSET_ORDER, settings: "" });
+  const name = form.name.trim();
+  function change() {
     const pairs = parsePairs(form.settings, "=").map(([setting, value]) => [setting, parseSetting(setting, value)]);
     const settings = Object.fromEntries(pairs);
-    if (form.order !== "none" && (settings[ORDER] ??= form.order) !== form.order) {
+    if (form.order !== UNSET_ORDER && (settings[ORDER] ??= form.order) !== form.order) {
       throw new Error(`The order is ${form.order}, but the settings have ${ORDER}=${settings[ORDER]}. Remove that line`);
     }
-    await post("v1/topics", { name, partitions: parseInteger(form.partitions, "the partitions"), settings });
-    location.hash = link("topic", { topic: name });
+    return { method: "POST", url: "v1/topics", body: { name, partitions: parseInteger(form.partitions, "the partitions"), settings } };
   }
+  const show = () => (location.hash = link("topic", { topic: name }));
   return html`
-    <${FormDialog} title="Create a topic" verb="Create" perform=${create} onClose=${onClose}>
+    <${ChangeForm} title="Create a topic" verb="Create" change=${change} onChange=${show} onClose=${onClose}>
       <${Field} label="Name"><input required autofocus ...${bind("name")} /><//>
       <${IntegerField} label="Partitions" required ...${bind("partitions")} />
-      <${Choice} label="Order" options=${Object.keys(ORDERS)} ...${bind("order")} />
-      <p class="muted">${ORDERS[form.order]}</p>
+      <${Choice} label="Order" options=${Object.keys(ORDER_CHOICES)} ...${bind("order")} />
+      <p class="muted">${ORDER_CHOICES[form.order]}</p>
       <${Field} label="Settings, one per line">
         <textarea rows="3" placeholder="corelog.retry.max.attempts=5" ...${bind("settings")}></textarea>
       <//>

@@ -7,8 +7,8 @@ import * as format from "../format.js";
 import { usePermissions } from "../permissions.js";
 import { link } from "../state.js";
 import { FilterForm, useMessageFilter } from "./filter.js";
-import { Key, transactionBadge } from "./message.js";
-import { ScopeNotice, useScan } from "./search.js";
+import { Key, MessageName, transactionBadge } from "./message.js";
+import { useScan } from "./search.js";
 
 const FIELDS = ["key", "id", "group", "from", "to"];
 const PAGE_SIZE = 10;
@@ -64,7 +64,10 @@ function Cancellation({ topic, message, group }) {
     ${
       step === "confirming" &&
       html`<${Confirmation} title="Cancel the delayed message?" verb="Cancel message" perform=${cancel} onClose=${close}>
-        <p>The group <${Name} value=${group} /> never receives it. Other groups are not affected.</p>
+        <p>
+          The group <${Name} value=${group} /> never receives the <${MessageName} message=${{ ...message, topic }} />. Other groups are
+          not affected.
+        </p>
       <//>`
     }
   `;
@@ -114,15 +117,14 @@ function Results({ topic, parameters }) {
   const { partition, offset, group } = parameters;
   const [scan, progress] = useScan(async (cursor, options) => {
     const subject = offset ? { partition: Number(partition), offset: BigInt(offset) } : await getFilter(options);
-    const body = { ...subject, group, all_partitions: parameters.partitions === "all", cursor };
+    const body = { ...subject, group, cursor };
     const page = await post(path`v1/topics/${topic.name}/messages:trace`, body, options);
     return { ...page, warnings: page.notes };
   });
-  const [visible, pager] = usePages(scan.messages, PAGE_SIZE);
+  const [visible, pager] = usePages(scan.messages, PAGE_SIZE, "traced");
   return html`
     ${progress}
     <${Warnings} items=${scan.warnings} limit=${10} />
-    <${ScopeNotice} scan=${scan} topic=${topic} parameters=${parameters} />
     ${scan.status === "done" && scan.found === 0 && html`<${Empty}>No such message was found.<//>`}
     ${visible.map((message) => html`<${TracedMessage} topic=${topic.name} message=${message} />`)}
     ${pager}

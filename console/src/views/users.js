@@ -1,13 +1,12 @@
 // Users, with their roles and passwords.
 
 import { useState } from "../../vendor/hooks.js";
-import { list, patch, path, post, request } from "../api.js";
+import { list, path } from "../api.js";
+import { ChangeConfirmation, ChangeForm } from "../changes.js";
 import {
   Card,
   Choice,
-  Confirmation,
   Field,
-  FormDialog,
   Loaded,
   Name,
   Notice,
@@ -65,10 +64,11 @@ function CreateUser({ identity, may, onChange, onClose }) {
   const roles = managedRoles(may, form.tenant);
   const role = roles.includes(form.role) ? form.role : "user";
   const isOperator = may("cluster", "alter_tenants");
-  const create = () =>
-    post("v1/users", { name: form.name.trim(), tenant: form.tenant, role, password: passwordOf(form) }).then(onChange);
+  function change() {
+    return { method: "POST", url: "v1/users", body: { name: form.name.trim(), tenant: form.tenant, role, password: passwordOf(form) } };
+  }
   return html`
-    <${FormDialog} title="Create a user" verb="Create" perform=${create} onClose=${onClose}>
+    <${ChangeForm} title="Create a user" verb="Create" change=${change} onChange=${onChange} onClose=${onClose}>
       <${Field} label="Name"><input required autofocus autocomplete="off" ...${bind("name")} /><//>
       ${isOperator && html`<${TenantChoice} ...${bind("tenant")} />`}
       <${RoleChoice} options=${roles} ...${bind("role")} value=${role} />
@@ -84,15 +84,15 @@ function ChangeUser({ user, identity, may, onChange, onClose }) {
   const [form, bind] = useForm({ role: user.role, password: "", repeated: "" });
   const [keeps, setKeeps] = useState(false);
   const [drops, setDrops] = useState(false);
-  async function save() {
+  function change() {
     const role = form.role === user.role ? undefined : form.role;
     const password = passwordOf(form);
     const old_password = password && keeps ? "keep" : drops ? "drop" : undefined;
-    if (role || password || old_password) await patch(path`v1/users/${user.name}`, { role, password, old_password });
-    onChange();
+    if (!role && !password && !old_password) return null;
+    return { method: "PATCH", url: path`v1/users/${user.name}`, body: { role, password, old_password } };
   }
   return html`
-    <${FormDialog} title=${html`Change <${Name} value=${user.name} />`} verb="Save" perform=${save} onClose=${onClose}>
+    <${ChangeForm} title=${html`Change <${Name} value=${user.name} />`} verb="Save" change=${change} onChange=${onChange} onClose=${onClose}>
       <${OwnAccountNotice} user=${user} identity=${identity} />
       <${RoleChoice} options=${managedRoles(may, user.tenant)} ...${bind("role")} />
       <${PasswordFields} bind=${bind} placeholder="unchanged" />
@@ -112,8 +112,8 @@ function ChangeUser({ user, identity, may, onChange, onClose }) {
 }
 
 const DeleteUser = ({ user, identity, onChange, onClose }) => html`
-  <${Confirmation} title="Delete this user?" verb="Delete user" onClose=${onClose}
-    perform=${() => request("DELETE", path`v1/users/${user.name}`).then(onChange)}>
+  <${ChangeConfirmation} title="Delete this user?" verb="Delete user" onChange=${onChange} onClose=${onClose}
+    change=${() => ({ method: "DELETE", url: path`v1/users/${user.name}` })}>
     <${OwnAccountNotice} user=${user} identity=${identity} />
     <p>This deletes <strong><${Name} value=${user.name} /></strong> with its ACLs, and ends its sessions.</p>
   <//>
