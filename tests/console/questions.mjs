@@ -6,7 +6,7 @@ import { run, until } from "./browser.mjs";
 await run(async ({ page, api, open, follow, see, click, fill, button, dialog, submit, deadLetter }) => {
   const changes = [];
   page.on("request", (request) => {
-    const isPreview = request.url().endsWith("preview-deletion") || request.postDataJSON()?.dry_run;
+    const isPreview = request.url().endsWith(":preview") || request.postDataJSON()?.dry_run;
     if (request.method() !== "GET" && !isPreview) changes.push(`${request.method()} ${request.url()}`);
   });
   /** Presses Enter, and checks that the dialog is still there and has sent no change. */
@@ -61,7 +61,7 @@ await run(async ({ page, api, open, follow, see, click, fill, button, dialog, su
 
   // Nothing can be confirmed before its consequences are shown.
   const answer = Promise.withResolvers();
-  await page.route("**/deletion-preview", (route) => answer.promise.then(() => route.continue()));
+  await page.route("**/changes:preview", (route) => answer.promise.then(() => route.continue()));
   await click("Delete group…");
   await see("Loading", dialog);
   assert(await button("Delete group", dialog).isDisabled());

@@ -45,6 +45,8 @@ await run(async ({ page, context, api, open, follow, see, seeAll, click, fill, c
 
   await click("Create topic");
   await fill("Name", "orders ");
+  await see("keeps key order", dialog);
+  await choose("Order", "none");
   await see("later ones proceed", dialog);
   await choose("Order", "key");
   await see("later ones of its key wait", dialog);

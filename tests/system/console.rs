@@ -137,6 +137,18 @@ fn console_says_what_would_be_lost_and_waits_for_an_answer() {
 
 #[test]
 #[ignore = "requires Chromium"]
+fn console_affects_only_what_its_question_has_counted() {
+    run_on_new_broker("counted");
+}
+
+#[test]
+#[ignore = "requires Chromium"]
+fn console_shows_what_a_group_holds_and_keeps_selections() {
+    run_on_new_broker("group");
+}
+
+#[test]
+#[ignore = "requires Chromium"]
 fn console_marks_corrects_and_discards_failures() {
     run_on_new_broker("failures");
 }
