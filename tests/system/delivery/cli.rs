@@ -521,6 +521,51 @@ fn operator_pauses_a_group_corrects_a_message_and_skips_by_filter() {
 }
 
 #[test]
+fn answer_covers_no_message_that_fails_while_the_question_is_open() {
+    let fixture = &Fixture::standalone();
+    let scratch = Scratch::new("question").unwrap();
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
+    let fail = |key: &str| {
+        format!(
+            "corelog publish t -K : {key}:x; corelog consume t -g g --share --from earliest -n 1 --exec 'exit 65'; \
+             corelog dlq show g -t t -k {key}"
+        )
+    };
+    run(fixture, &fail("a"));
+    for (command, later) in [("group skip-matching --all", "b"), ("dlq discard", "c")] {
+        let screen = scratch.path().join(later);
+        let script = format!(
+            "{{ until grep -qs Continue {screen}; do sleep 0.05; done; {{ {fail}; }} >&2; echo y; }} |
+             script -qefc 'corelog {command} g -t t' {screen}",
+            screen = screen.display(),
+            fail = fail(later)
+        );
+        let shown = run(fixture, &script);
+        assert!(shown.contains("gives up 1 dead letter"), "{shown}");
+        let paused = run_json(fixture, "group paused g -t t");
+        let keys = Vec::from_iter(paused.iter().map(|entry| &entry["message_key"]));
+        assert_eq!(keys, [later], "{command}");
+    }
+    let listed = run_json(fixture, "dlq list g -t t");
+    let statuses = Vec::from_iter(listed.iter().map(|entry| &entry["status"]));
+    assert_eq!(statuses, ["waiting", "skipped", "discarded"]);
+
+    // A question needs a message that it can name.
+    assert_prints(
+        fixture,
+        "group skip g -t t -k c",
+        1,
+        "the dead letter at offset 2",
+    );
+    assert_prints(
+        fixture,
+        "group skip g -t t -k d",
+        1,
+        "no matching key or partition is paused",
+    );
+}
+
+#[test]
 fn publish_to_an_ordered_topic_stops_at_a_failed_line() {
     let fixture = &Fixture::standalone();
     let oversized = "x".repeat(5_000);
