@@ -119,6 +119,11 @@ function Lag({ group, tenant, time, identity, may }) {
       expired > 0 &&
       html`<${Notice} tone="bad">Retention deleted ${format.plural(expired, "message")} before the group read them.<//>`
     }
+    ${group.lost_offsets?.map(
+      ({ topic, time_ms }) => html`<${Notice} tone="bad">
+        The group had abandoned <${Name} value=${topic} />, and lost its offsets there at ${format.time(time_ms)} to a limit on groups or offsets.
+      <//>`,
+    )}
     ${unknown > 0 && html`<${Notice} tone="warning">The lag of ${format.plural(unknown, "partition")} is unknown.<//>`}
     <${Stats} items=${stats} />
     <${Findings} group=${group} tenant=${tenant} identity=${identity} may=${may} />

@@ -536,7 +536,7 @@ fn answer_covers_no_message_that_fails_while_the_question_is_open() {
         let screen = scratch.path().join(later);
         let script = format!(
             "{{ until grep -qs Continue {screen}; do sleep 0.05; done; {{ {fail}; }} >&2; echo y; }} |
-             script -qefc 'corelog {command} g -t t' {screen}",
+             script -qefc \"$0 {command} g -t t\" {screen}",
             screen = screen.display(),
             fail = fail(later)
         );
