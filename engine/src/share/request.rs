@@ -6,7 +6,6 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use minicbor::bytes::ByteVec;
 use minicbor::{Decode, Encode};
 use siphasher::sip::SipHasher24;
 

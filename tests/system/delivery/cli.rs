@@ -467,7 +467,7 @@ fn search_finds_stored_and_new_messages_under_the_ids_that_consumers_show() {
         0,
         "batch_crc32c",
     );
-    assert_prints(&fixture, "search t -k b", 0, "add --all-partitions");
+    assert_prints(&fixture, "search t -k b", 0, "8 of 8 partitions done");
     let script = "corelog search t --follow -k a -n 1 -f '%v' 2>&1 |
         { read -r ready; corelog publish t -K : b:other a:new >&2; cat; }";
     assert_eq!(run(&fixture, script), "new");
