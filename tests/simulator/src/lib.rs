@@ -20,6 +20,7 @@
 //! [`cluster::invariants`] inspects replicas after every step. [`ledger`] and [`group_ledger`] check
 //! responses to clients, [`cluster::delivery`] checks share groups, [`cluster::objects`] checks the
 //! object store, and [`cluster::transactions`] checks transactions and compaction.
+//! [`cluster::scenarios::weeks`] checks over weeks of virtual time that retention waits for groups.
 //! [`mutants`] verify that these checkers detect defects.
 
 pub mod batches;

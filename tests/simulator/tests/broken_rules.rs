@@ -1,5 +1,5 @@
-//! Disables each safety rule of replication, delivery, object storage, transactions, compaction, the journal
-//! and cutovers in turn, and checks that the simulator reports the violation that the rule prevents. A rule is broken for
+//! Disables each safety rule of replication, delivery, object storage, transactions, compaction, the journal,
+//! cutovers and retention in turn, and checks that the simulator reports the violation that the rule prevents. A rule is broken for
 //! the whole process, so this binary has a single test.
 
 use Runs::{
@@ -9,7 +9,7 @@ use corelog_delivery_checker as delivery;
 use corelog_engine::mutations::{Rule, break_rule};
 use corelog_simulator::cluster::delivery::cutovers;
 use corelog_simulator::cluster::invariants;
-use corelog_simulator::cluster::scenarios::{self, Scenario};
+use corelog_simulator::cluster::scenarios::{self, Scenario, weeks};
 use corelog_simulator::cluster::{clocks, objects, transactions};
 use corelog_simulator::features::{Feature, Selection};
 use corelog_simulator::ledger::repetitions;
@@ -240,9 +240,12 @@ fn detection(rule: Rule) -> (&'static str, Runs) {
         Rule::VersionedCutover => (delivery::VERSIONS, Cutovers),
         Rule::MajorityTime => (clocks::TRUE_AGE, Replicated),
         Rule::RetentionWaits | Rule::GivesWayOnlyWhenShort => {
-            ("a group keeps every message", Scripted("weeks"))
+            (weeks::NOTHING_LOST, Scripted("weeks-on-one-broker"))
         }
-        Rule::SetAsideBounded => ("does not fill", Scripted("weeks")),
+        Rule::SetAsideBounded => (
+            weeks::DRIVE_SPARED,
+            Scripted("failing-group-on-small-drive"),
+        ),
         Rule::HeldKeyBlocked => (delivery::KEY_ORDER, Cutovers),
         Rule::UnfinishedRekeyed => (delivery::KEY_ORDER, Runs::OrderChanges),
         Rule::DrainedByKey => (delivery::STARVATION, Cutovers),

@@ -334,6 +334,22 @@ fn all_scenario_variants_pass() {
     assert!(coverage.contains("repair of a compacted log"));
 }
 
+#[test]
+fn groups_lose_nothing_over_weeks() {
+    let weeks = scenarios::all().filter(|scenario| scenario.name.starts_with("weeks-"));
+    let workloads = Vec::from_iter(weeks.flat_map(Scenario::workloads));
+    let reached = sweep(&workloads, scaled(60));
+    let mut missing = vec![
+        "group that gives way",
+        "unread messages beyond the retention of offsets",
+        "growth over weeks",
+        "publish refused for held data",
+        "stall for disk space",
+    ];
+    missing.retain(|situation| !reached.contains(situation));
+    assert!(missing.is_empty(), "no run reached {missing:?}");
+}
+
 /// The invariant that a mutant must violate.
 fn broken_invariant(mutant: Mutant) -> &'static str {
     match mutant {

@@ -216,6 +216,8 @@ impl World {
     ) -> CheckResult {
         let partition = call.partition;
         match (&call.request, result) {
+            // A scripted group has no history to check its dead letters against.
+            (Request::Publish(_), _) if self.shares.logs.is_empty() => Ok(()),
             (Request::Publish(publish), Ok(Response::Published(published))) => {
                 self.trace
                     .cover_if(published.is_duplicate, "duplicate dead-letter publish");

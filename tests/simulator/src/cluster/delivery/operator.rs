@@ -197,7 +197,7 @@ impl World {
         }
     }
 
-    pub(super) fn configure_group(&mut self, group: &str, name: &str, value: String) {
+    pub(in crate::cluster) fn configure_group(&mut self, group: &str, name: &str, value: String) {
         let change = GroupConfigChange {
             tenant: self.plan.tenant_id(),
             group: group.into(),

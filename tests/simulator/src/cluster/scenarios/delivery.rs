@@ -227,7 +227,12 @@ fn restart(world: &mut World) -> CheckResult {
 }
 
 /// Builds a batch of one record. A tombstone has no value.
-fn record(world: &World, key: &str, value: Option<&str>, delay_ms: Option<u64>) -> GeneratedBatch {
+pub(super) fn record(
+    world: &World,
+    key: &str,
+    value: Option<&str>,
+    delay_ms: Option<u64>,
+) -> GeneratedBatch {
     let now_ms = world.true_time().0;
     let tag = world.ledger.next_tag().to_string();
     let due_ms = delay_ms.map(|delay_ms| (now_ms + delay_ms).to_string());

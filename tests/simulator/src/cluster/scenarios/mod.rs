@@ -24,6 +24,7 @@ mod script;
 pub mod sickness;
 pub mod support;
 pub mod transactions;
+pub mod weeks;
 
 pub use script::PublishHandle;
 
@@ -64,6 +65,7 @@ const SCENARIOS: &[&[Scenario]] = &[
     objects::SCENARIOS,
     transactions::SCENARIOS,
     delivery::SCENARIOS,
+    weeks::SCENARIOS,
     regions::SCENARIOS,
     restarts::SCENARIOS,
     regressions::SCENARIOS,
