@@ -1,5 +1,6 @@
 //! `publish`: publishes each argument or input line as a record, or a whole file as one record.
 
+mod keys;
 mod lines;
 mod window;
 
@@ -22,7 +23,8 @@ use tokio::fs::File;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use self::lines::{Text, find};
+use self::keys::Entry;
+use self::lines::{Input, Record};
 use self::window::Window;
 use super::record_format::unescape;
 use super::spool::temporary_file;
@@ -44,8 +46,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 const DELIVERIES_MAX: usize = 100_000;
 /// The longest delay that a broker accepts.
 const DELAY_MS_MAX: u64 = 30 * 24 * 3_600_000;
-/// No topic accepts a longer line.
-const LINE_BYTES_MAX: usize = 32 << 20;
 const NOTHING_PUBLISHED: &str = "interrupted: nothing was published";
 
 /// Arguments of `publish`.
@@ -60,8 +60,8 @@ pub struct PublishArguments {
     /// Values to publish, one record each. Without any, each line of the input is a record.
     #[arg(value_name = "MESSAGE")]
     messages: Vec<String>,
-    /// Input file, with one record on each line. Defaults to standard input. A byte order mark and CRLF
-    /// line ends are not part of the records.
+    /// Text file with one record on each line. Defaults to standard input. A byte order mark, CRLF line ends
+    /// and empty lines at the end are not part of the records.
     #[arg(short = 'l', long)]
     file: Option<PathBuf>,
     /// Publish this whole file as one record. `-` reads standard input. It must fit the topic's
@@ -69,18 +69,18 @@ pub struct PublishArguments {
     #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "key_field", "key_delimiter"])]
     payload_file: Option<PathBuf>,
     /// Use this field of each line as the key, numbered from 1. The value is the whole line.
-    /// A line without the field separator is an error.
+    /// Fields may be quoted as in CSV. A line without the field separator is an error.
     #[arg(long, conflicts_with = "key", value_parser = clap::value_parser!(u32).range(1..))]
     key_field: Option<u32>,
     /// Field separator. Defaults to a tab, which is written \t.
-    #[arg(long, default_value = "\t", requires = "key_field", value_parser = unescape)]
+    #[arg(long, default_value = "\t", requires = "key_field", value_parser = parse_separator)]
     field_separator: String,
     /// Use this key for all records.
     #[arg(short, long)]
     key: Option<String>,
     /// Split each line into key and value at the first occurrence of this delimiter. A line without
     /// it is an error.
-    #[arg(short = 'K', long, conflicts_with_all = ["key", "key_field"], value_parser = unescape)]
+    #[arg(short = 'K', long, conflicts_with_all = ["key", "key_field"], value_parser = parse_separator)]
     key_delimiter: Option<String>,
     /// Publish an empty value as a tombstone, which deletes its key from a compacted topic.
     #[arg(short = 'Z', long, conflicts_with_all = ["payload_file", "key_field"])]
@@ -159,6 +159,13 @@ fn parse_delivery_time_ms(text: &str) -> Result<u64, String> {
     check_delay(time_ms.saturating_sub_signed(wall_ms())).map(|_| time_ms)
 }
 
+fn parse_separator(text: &str) -> Result<String, String> {
+    match text {
+        "" => Err("expected at least one character".into()),
+        _ => unescape(text),
+    }
+}
+
 fn parse_codec(text: &str) -> Result<Codec, String> {
     let codec = Codec::ALL.into_iter().find(|codec| codec.name() == text);
     codec.ok_or_else(|| format!("expected one of {}", Codec::ALL.map(Codec::name).join(", ")))
@@ -216,10 +223,7 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
             "--message-id requires exactly one message, or --payload-file",
         ));
     }
-    for (message, number) in messages.iter().zip(1..) {
-        let split = lines::split(arguments, message.as_bytes());
-        split.map_err(|cause| Failure::usage(format!("message {number} {cause}")))?;
-    }
+    let records = lines::of_messages(arguments)?;
     check_own_topic(arguments.topic())?;
     let stop = stop_on_signal()?;
     let (source, total) = open(arguments).await?;
@@ -276,6 +280,7 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
         sink,
         window,
         deliveries: VecDeque::new(),
+        last_line: 0,
         summary: Summary::default(),
         first_failure: None,
         bar,
@@ -287,10 +292,7 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
         if messages.is_empty() {
             return publisher.read_lines(source).await;
         }
-        for message in &messages {
-            publisher.publish_line(message.as_bytes()).await?;
-        }
-        Ok(())
+        publisher.publish_records(&records).await
     };
     let read = tokio::select! {
         biased;
@@ -337,7 +339,7 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
         Failure::new(format!(
             "{}; of the preceding {}, the brokers have acknowledged {}",
             failure.message,
-            counted(publisher.summary.records, "line"),
+            counted(publisher.summary.records, "record"),
             publisher.summary.acknowledged
         ))
     })?;
@@ -358,7 +360,7 @@ async fn publish(arguments: &PublishArguments, output: &Output) -> Result<(), Fa
         None if reached_eof || arguments.file.is_none() && messages.is_empty() => printed,
         None => Err(Failure::interrupted(format!(
             "interrupted after line {}: the rest of the input was not published",
-            publisher.summary.records
+            publisher.last_line
         ))),
         Some(first) => Err(Failure::new(format!(
             "topic {}: {} failed, {} unconfirmed; first error: {first}",
@@ -453,8 +455,10 @@ struct Publisher<'a> {
     sink: Sink<'a>,
     /// `None` if a line may be stored although an earlier one has failed.
     window: Option<Window>,
-    /// Outstanding deliveries, in input order.
-    deliveries: VecDeque<Delivery>,
+    /// Outstanding deliveries, in input order, each with the number of its line.
+    deliveries: VecDeque<(u64, Delivery)>,
+    /// The line of the latest record that was enqueued.
+    last_line: u64,
     summary: Summary,
     first_failure: Option<String>,
     bar: ProgressBar,
@@ -501,62 +505,41 @@ impl Publisher<'_> {
         };
         let delivery = enqueued
             .map_err(|error| Failure::new(format!("{}: {}", path.display(), error.failure())))?;
-        self.deliveries.push_back(delivery);
+        self.deliveries.push_back((1, delivery));
         self.summary.records = 1;
         self.summary.bytes = bytes;
         Ok(())
     }
 
     async fn read_lines(&mut self, source: Source) -> Result<(), Failure> {
-        // The start of a line whose end has not been read yet.
-        let mut partial_line: Vec<u8> = Vec::new();
-        let failed = |error| Failure::io("failed to read input", &error);
-        let mut text = Text::open(self.bar.wrap_read(source))
-            .await
-            .map_err(failed)?;
-        while let (unread, chunk) = text.read().await.map_err(failed)?
-            && !chunk.is_empty()
-        {
-            text = unread;
-            let mut rest = chunk.as_slice();
-            while let Some(end) = find(rest, b"\n") {
-                let (line, after) = rest.split_at(end);
-                rest = after.get(1..).unwrap_or_default();
-                let line = if partial_line.is_empty() {
-                    line
-                } else {
-                    partial_line.extend_from_slice(line);
-                    &partial_line
-                };
-                self.publish_line(line.strip_suffix(b"\r").unwrap_or(line))
-                    .await?;
-                partial_line.clear();
-            }
-            if partial_line.len() + rest.len() > LINE_BYTES_MAX {
-                return Err(Failure::new(format!(
-                    "line {} is longer than {LINE_BYTES_MAX} bytes; is this a text file?",
-                    self.summary.records + 1
-                )));
-            }
-            partial_line.extend_from_slice(rest);
+        let mut unread = Some(Input::new(self.bar.wrap_read(source), self.arguments));
+        while let Some(input) = unread {
+            let (records, rest) = input.read().await;
+            self.publish_records(&records).await?;
+            unread = rest?;
             self.collect_outcomes();
-            // The producer sends while the next chunk is read, which would split the window into two batches.
+            // The producer sends while the next lines are read, which would split the window into two batches.
             self.close_window().await;
-        }
-        if !partial_line.is_empty() {
-            self.publish_line(&partial_line).await?;
         }
         Ok(())
     }
 
-    async fn publish_line(&mut self, line: &[u8]) -> Result<(), Failure> {
+    async fn publish_records(&mut self, records: &[Record]) -> Result<(), Failure> {
+        for record in records {
+            for line in record.line - record.empty_before..record.line {
+                self.publish_entry(line, &Entry::default()).await?;
+            }
+            self.publish_entry(record.line, &record.entry).await?;
+        }
+        Ok(())
+    }
+
+    async fn publish_entry(&mut self, number: u64, entry: &Entry) -> Result<(), Failure> {
         let arguments = self.arguments;
-        let number = self.summary.records + 1;
-        let (key, value) = lines::split(arguments, line)
-            .map_err(|cause| Failure::new(format!("line {number} {cause}")))?;
+        let is_tombstone = arguments.tombstone && entry.value.is_empty();
         let record = ProducerRecord {
-            key,
-            value: Some(value).filter(|value| !(arguments.tombstone && value.is_empty())),
+            key: (entry.key.as_deref()).or(arguments.key.as_deref().map(str::as_bytes)),
+            value: (!is_tombstone).then_some(entry.value.as_bytes()),
             ..self.template
         };
         while let Some(window) = &mut self.window
@@ -573,19 +556,29 @@ impl Publisher<'_> {
         let enqueued = on_sink!(self.sink, enqueue(&record));
         let delivery = enqueued
             .map_err(|error| Failure::new(format!("line {number}: {}", error.failure())))?;
-        self.deliveries.push_back(delivery);
+        self.deliveries.push_back((number, delivery));
+        self.last_line = number;
         self.summary.records += 1;
-        self.summary.bytes += line.len() as u64;
+        self.summary.bytes += self.input_bytes(entry) as u64;
         // This wait is cancel safe: the new record is already counted, and the oldest delivery
         // stays queued until it completes.
         if self.deliveries.len() > DELIVERIES_MAX
-            && let Some(oldest) = self.deliveries.front_mut()
+            && let Some(&mut (line, ref mut oldest)) = self.deliveries.front_mut()
         {
             let outcome = oldest.await;
             self.deliveries.pop_front();
-            self.record_outcome(outcome);
+            self.record_outcome(line, outcome);
         }
         Ok(())
+    }
+
+    /// The size of the line from which `entry` was read.
+    fn input_bytes(&self, entry: &Entry) -> usize {
+        let prefix = entry
+            .key
+            .as_ref()
+            .zip(self.arguments.key_delimiter.as_ref());
+        prefix.map_or(0, |(key, delimiter)| key.len() + delimiter.len()) + entry.value.len()
     }
 
     /// On an ordered topic, waits for the outcome of the enqueued lines.
@@ -631,16 +624,15 @@ impl Publisher<'_> {
 
     /// Records the outcomes of the completed deliveries at the front of the queue.
     fn collect_outcomes(&mut self) {
-        while let Some(oldest) = self.deliveries.front_mut()
+        while let Some(&mut (line, ref mut oldest)) = self.deliveries.front_mut()
             && let Some(outcome) = oldest.take_outcome()
         {
             self.deliveries.pop_front();
-            self.record_outcome(outcome);
+            self.record_outcome(line, outcome);
         }
     }
 
-    fn record_outcome(&mut self, outcome: Result<Receipt, PublishError>) {
-        let line = self.summary.completed() + 1;
+    fn record_outcome(&mut self, line: u64, outcome: Result<Receipt, PublishError>) {
         self.summary.duplicates +=
             u64::from(matches!(&outcome, Ok(receipt) if receipt.is_duplicate));
         let counter = match &outcome {

@@ -89,11 +89,12 @@ mod tests {
             "nul",
             "{}{}",
             "{\"text\":\"\\ud800\"}",
-            "\u{feff}{}",
+            "{\0}\0",
             "{\"text\":1}",
         ] {
             assert!(error_detail(bad).contains("line 1"), "{bad}");
         }
+        assert!(parse_body::<Sample<'_>>("\u{feff}{}".as_bytes()).is_ok());
         assert!(parse_body::<Sample<'_>>(b"{\"text\":\"\xff\"}").is_err());
         assert!(error_detail("{\"txet\":\"a\"}").contains("unknown field `txet`"));
         assert!(error_detail("{\"text\":\"a\",\"text\":\"b\"}").contains("duplicate field"));

@@ -405,7 +405,7 @@ struct PemFile {
 impl PemFile {
     fn read(setting: &'static str, path: &Path) -> Self {
         let contents =
-            File::open(path).and_then(|file| corelog_text::read_bytes(file, FILE_BYTES_MAX));
+            File::open(path).and_then(|file| corelog_text::read_pem_from(file, FILE_BYTES_MAX));
         Self {
             setting,
             path: path.to_owned(),

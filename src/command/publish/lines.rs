@@ -1,104 +1,131 @@
-//! The text input of `publish`: its lines, and the key and the value in each.
+//! Reads the records of `publish` from its text input or its arguments.
 
-use std::io::{self, BufReader, Read};
+use std::io::{BufReader, Read};
 
+use corelog_text::Lines;
 use tokio::task::spawn_blocking;
 
 use super::PublishArguments;
+use super::keys::{Entry, RECORD_BYTES_MAX, Splitter};
+use crate::failure::Failure;
 
 const READ_BYTES: usize = 256 << 10;
 
-/// Decoded text, which is read on another thread because a read can block indefinitely.
-pub struct Text {
-    reader: Box<dyn Read + Send>,
-    buffer: Vec<u8>,
+/// A record and its place in the input.
+pub struct Record {
+    /// The number of its first line.
+    pub line: u64,
+    /// The number of empty lines directly before it that are records too.
+    pub empty_before: u64,
+    pub entry: Entry,
 }
 
-impl Text {
-    pub async fn open(source: impl Read + Send + 'static) -> io::Result<Self> {
-        let reader = spawn_blocking(|| corelog_text::decode(BufReader::new(source))).await??;
-        Ok(Self {
-            reader: Box::new(reader),
-            buffer: vec![0; READ_BYTES],
-        })
-    }
-
-    /// Returns the rest of the text, and the next chunk, which is empty at the end.
-    pub async fn read(mut self) -> io::Result<(Self, Vec<u8>)> {
-        spawn_blocking(move || {
-            let length = self.reader.read(&mut self.buffer)?;
-            let chunk = self.buffer[..length].to_vec();
-            Ok((self, chunk))
-        })
-        .await?
-    }
+/// What an empty line means.
+enum EmptyLine {
+    /// It has no key, so it is no record.
+    Skipped,
+    /// It is a record if another one follows. Editors leave empty lines at the end of a file.
+    Deferred,
+    /// It is the tombstone of `--key`.
+    Tombstone,
 }
 
-/// Returns the key and the value of a line. The error completes "line 1".
-pub fn split<'a>(
-    arguments: &'a PublishArguments,
-    line: &'a [u8],
-) -> Result<(Option<&'a [u8]>, &'a [u8]), String> {
-    let missing = |separator: &str, flag: &str| match line {
-        [] => format!("is empty, and so has no key; remove it, or omit {flag}"),
-        _ => {
-            format!("does not contain the separator {separator:?}, and so has no key; check {flag}")
-        }
-    };
-    if let Some(delimiter) = &arguments.key_delimiter {
-        let end = find(line, delimiter.as_bytes());
-        let end = end.ok_or_else(|| missing(delimiter, "--key-delimiter"))?;
-        return Ok((Some(&line[..end]), &line[end + delimiter.len()..]));
-    }
-    let Some(field) = arguments.key_field else {
-        return Ok((arguments.key.as_deref().map(str::as_bytes), line));
-    };
-    let separator = &arguments.field_separator;
-    if find(line, separator.as_bytes()).is_none() {
-        return Err(missing(separator, "--key-field and --field-separator"));
-    }
-    let key = nth_field(line, separator.as_bytes(), field);
-    let key = key
-        .ok_or_else(|| format!("has no field {field}; check --key-field and --field-separator"))?;
-    Ok((Some(key), line))
+/// The text input.
+pub struct Input {
+    lines: Lines<BufReader<Box<dyn Read + Send>>>,
+    splitter: Splitter,
+    empty_line: EmptyLine,
+    deferred: u64,
+    /// The first line of a record that continues on the next one.
+    open_line: Option<u64>,
 }
 
-/// Returns field `number` of `line`, counting from 1.
-fn nth_field<'a>(line: &'a [u8], separator: &[u8], number: u32) -> Option<&'a [u8]> {
-    let mut rest = line;
-    for _ in 1..number {
-        rest = rest.get(find(rest, separator)? + separator.len()..)?;
-    }
-    rest.get(..find(rest, separator).unwrap_or(rest.len()))
-}
-
-/// Returns the position of `needle`. This crate is not optimized, so the bytes are scanned by the
-/// standard library's `memchr` and not by an iterator.
-pub fn find(bytes: &[u8], needle: &[u8]) -> Option<usize> {
-    let last = *needle.last()?;
-    let mut end = 0;
-    while end < bytes.len() {
-        end += std::io::BufRead::skip_until(&mut &bytes[end..], last).ok()?;
-        if bytes[..end].ends_with(needle) {
-            return Some(end - needle.len());
+impl Input {
+    pub fn new(source: impl Read + Send + 'static, arguments: &PublishArguments) -> Self {
+        let source: Box<dyn Read + Send> = Box::new(source);
+        let splitter = Splitter::of(arguments);
+        Self {
+            lines: Lines::new(
+                BufReader::with_capacity(READ_BYTES, source),
+                RECORD_BYTES_MAX,
+            ),
+            empty_line: match splitter {
+                Splitter::Whole if arguments.tombstone && arguments.key.is_some() => {
+                    EmptyLine::Tombstone
+                }
+                Splitter::Whole => EmptyLine::Deferred,
+                _ => EmptyLine::Skipped,
+            },
+            splitter,
+            deferred: 0,
+            open_line: None,
         }
     }
-    None
+
+    /// Returns the next records, and what follows them: more input, its end, or a failure. Reads on another thread,
+    /// because a read can block indefinitely.
+    pub async fn read(mut self) -> (Vec<Record>, Result<Option<Self>, Failure>) {
+        let read = spawn_blocking(move || {
+            let mut records = Vec::new();
+            let has_more = self.read_available(&mut records);
+            (records, has_more.map(|has_more| has_more.then_some(self)))
+        });
+        (read.await).unwrap_or_else(|error| (Vec::new(), Err(unreadable(error))))
+    }
+
+    /// Waits for one line, and takes all that have arrived with it. Returns `false` at the end.
+    fn read_available(&mut self, records: &mut Vec<Record>) -> Result<bool, Failure> {
+        loop {
+            let Some(line) = self.lines.read().map_err(unreadable)? else {
+                let first = self.open_line.unwrap_or_default();
+                (self.splitter.check_complete()).map_err(|cause| invalid(first, &cause))?;
+                return Ok(false);
+            };
+            let is_empty = line.text.is_empty() && self.open_line.is_none();
+            match self.empty_line {
+                EmptyLine::Skipped if is_empty => {}
+                EmptyLine::Deferred if is_empty => self.deferred += 1,
+                _ => {
+                    let first = self.open_line.take().unwrap_or(line.number);
+                    match self.splitter.push(line.text) {
+                        Ok(Some(entry)) => records.push(Record {
+                            line: first,
+                            empty_before: std::mem::take(&mut self.deferred),
+                            entry,
+                        }),
+                        Ok(None) => self.open_line = Some(first),
+                        Err(cause) => return Err(invalid(first, &cause)),
+                    }
+                }
+            }
+            if !self.lines.has_buffered_line() {
+                return Ok(true);
+            }
+        }
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+fn unreadable(error: impl std::fmt::Display) -> Failure {
+    Failure::new(format!("failed to read input: {error}"))
+}
 
-    #[test]
-    fn nth_field_is_one_based_and_none_if_missing() {
-        let line = b"a, b, ,d";
-        assert_eq!(nth_field(line, b", ", 1), Some(&b"a"[..]));
-        assert_eq!(nth_field(line, b", ", 2), Some(&b"b"[..]));
-        assert_eq!(nth_field(line, b", ", 3), Some(&b",d"[..]));
-        assert_eq!(nth_field(line, b", ", 4), None);
-        assert_eq!(nth_field(line, b"\t", 1), Some(&line[..]));
-        assert_eq!(nth_field(b"", b"\t", 1), Some(&b""[..]));
-        assert_eq!(nth_field(b"\tx", b"\t", 1), Some(&b""[..]));
+fn invalid(line: u64, cause: &str) -> Failure {
+    Failure::new(format!("line {line} {cause}"))
+}
+
+/// The records of the messages on the command line.
+pub fn of_messages(arguments: &PublishArguments) -> Result<Vec<Record>, Failure> {
+    let mut splitter = Splitter::of(arguments);
+    let mut records = Vec::new();
+    for (message, line) in arguments.messages().into_iter().zip(1..) {
+        let invalid = |cause| Failure::usage(format!("message {line} {cause}"));
+        let entry = splitter.push(message).map_err(invalid)?;
+        splitter.check_complete().map_err(invalid)?;
+        records.extend(entry.map(|entry| Record {
+            line,
+            empty_before: 0,
+            entry,
+        }));
     }
+    Ok(records)
 }

@@ -2,17 +2,18 @@
 
 use std::fmt;
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, IsTerminal, Read, Write};
+use std::io::{self, IsTerminal, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use corelog_text::Lines;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 use crate::failure::Failure;
 
 /// Limit on a password from standard input. It exceeds the broker's limit.
-const LINE_BYTES_MAX: u64 = 64 << 10;
+const LINE_BYTES_MAX: usize = 64 << 10;
 
 /// A string that is omitted from debug output and from parse errors.
 #[derive(Clone, Serialize)]
@@ -55,11 +56,10 @@ impl Secret {
             }
         };
         configure_terminal("-echo", "Password: ");
-        let mut line = String::new();
-        let read = corelog_text::decode(io::stdin().lock())
-            .and_then(|text| BufReader::new(text.take(LINE_BYTES_MAX)).read_line(&mut line));
+        let mut lines = Lines::new(io::stdin().lock(), LINE_BYTES_MAX);
+        let line = (lines.read()).map(|line| line.map_or("", |line| line.text).to_owned());
         configure_terminal("echo", "\n");
-        Self::from_line("standard input", read.map(|_| line))
+        Self::from_line("standard input", line)
     }
 
     fn from_line(source: impl fmt::Display, line: io::Result<String>) -> Result<Self, Failure> {

@@ -124,14 +124,14 @@ impl KeyLoader {
             ),
             None => Box::new(File::open(&settings.oauth_jwks)?),
         };
-        let document = corelog_text::read_bytes(source, KEY_SET_BYTES_MAX as u64)?;
+        let document = corelog_text::read(source, KEY_SET_BYTES_MAX as u64)?;
         let policy = TokenPolicy {
             issuer: settings.oauth_issuer.clone(),
             audience: settings.oauth_audience.clone(),
             audience_claim: settings.oauth_audience_claim.clone(),
             subject_claim: settings.oauth_subject_claim.clone(),
         };
-        Ok(TokenValidator::new(policy, &document)?)
+        Ok(TokenValidator::new(policy, document.as_bytes())?)
     }
 }
 
