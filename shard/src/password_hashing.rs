@@ -23,6 +23,9 @@ use crate::semaphore::{Permit, Semaphore};
 /// The mechanisms for which every password has a credential.
 pub const HASHES: [ScramMechanism; 2] = [ScramMechanism::Sha256, ScramMechanism::Sha512];
 
+/// The length of the salts that the broker generates.
+const SALT_BYTES: usize = 16;
+
 thread_local! {
     /// The sources that have jobs. Each job belongs to an open connection, which bounds their number.
     static SOURCES: RefCell<BTreeMap<Option<IpAddr>, Weak<Semaphore>>> = RefCell::default();
@@ -105,6 +108,11 @@ pub fn read_password_file(path: &Path) -> Result<String, String> {
     check_length(password).map(|()| password.to_owned())
 }
 
+/// Whether a credential has the form that [`hash_password`] gives it. The Java client and librdkafka send longer salts.
+pub fn is_derived_by_broker(credential: &ScramCredential) -> bool {
+    credential.iterations == ITERATIONS && credential.salt.len() == SALT_BYTES
+}
+
 fn check_length(password: &str) -> Result<(), String> {
     if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
         return Err(format!(
@@ -126,7 +134,10 @@ fn derive(
             password::derive(hash, password, &stored.salt, stored.iterations)
         }
         Some(stored) if password::verify(stored, password) => stored.clone(),
-        _ => password::derive(hash, password, &random_id(), ITERATIONS),
+        _ => {
+            let salt: [u8; SALT_BYTES] = random_id();
+            password::derive(hash, password, &salt, ITERATIONS)
+        }
     };
     Ok(HASHES.map(derive).to_vec())
 }

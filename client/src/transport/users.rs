@@ -77,14 +77,17 @@ impl<R: Runtime> Client<R> {
         mechanism: Mechanism,
         password: &str,
     ) -> Result<(), ClientError> {
-        let salt = random_u128().to_be_bytes();
+        // A broker takes credentials with 16 bytes of salt for its own, and deletes them in pairs.
+        let salt = [random_u128(), random_u128()]
+            .map(u128::to_be_bytes)
+            .concat();
         let salted_password = mechanism.salted_password(password, &salt, ITERATIONS.into());
         let request = AlterUserScramCredentialsRequest {
             upsertions: vec![ScramCredentialUpsertion {
                 name: user.into(),
                 mechanism: code(mechanism),
                 iterations: ITERATIONS.into(),
-                salt: Bytes::copy_from_slice(&salt),
+                salt: Bytes::from(salt),
                 salted_password: salted_password.unwrap_or_default().into(),
             }],
             deletions: Vec::new(),

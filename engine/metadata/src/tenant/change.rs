@@ -262,7 +262,8 @@ impl UserPatch {
         patched
     }
 
-    pub(super) fn mechanisms(&self) -> impl Iterator<Item = ScramMechanism> {
+    /// The mechanisms whose credentials the patch sets or deletes.
+    pub fn mechanisms(&self) -> impl Iterator<Item = ScramMechanism> {
         let set = self
             .set_credentials
             .iter()

@@ -4,11 +4,15 @@ use std::cell::Cell;
 use std::io::Write;
 use std::net::TcpStream;
 
+use corelog_engine::tenant::ScramMechanism::{self, Sha256, Sha512};
 use corelog_harness::access::Access;
 use corelog_harness::wait;
+use corelog_net::auth::password::salt_password;
 use corelog_steps::security::authentication::{count, is_served, read_until_closed, whoami};
 use corelog_steps::security::{OPERATOR, batch, password};
-use corelog_wire::{AlterUserScramCredentialsRequest, ErrorCode, ScramCredentialUpsertion};
+use corelog_wire::{
+    AlterUserScramCredentialsRequest, ErrorCode, ScramCredentialDeletion, ScramCredentialUpsertion,
+};
 use serde_json::{Value, json};
 
 use crate::security::{Secured, Setup};
@@ -189,4 +193,96 @@ fn kafka_request_replaces_a_kept_password_and_changes_its_sender_last() {
     );
     assert_eq!([&mut kafka, &mut of_bob].map(is_served), [false; 2]);
     assert_eq!(whoami(&secured, &old), Err(401));
+}
+
+/// Sets alice's password for one mechanism through the broker at `index`, or deletes it.
+fn alter_mechanism(
+    secured: &Secured,
+    index: usize,
+    mechanism: ScramMechanism,
+    password: Option<&str>,
+) -> ErrorCode {
+    let mut request = AlterUserScramCredentialsRequest::default();
+    let salt = vec![1; 24];
+    match password {
+        Some(password) => request.upsertions.push(ScramCredentialUpsertion {
+            mechanism: mechanism as i8,
+            salted_password: salt_password(mechanism, password.as_bytes(), &salt, 4_096).into(),
+            salt: salt.into(),
+            ..upsertion("alice")
+        }),
+        None => request.deletions.push(ScramCredentialDeletion {
+            name: "alice".into(),
+            mechanism: mechanism as i8,
+        }),
+    }
+    let mut kafka = secured.kafka(index, &secured.user(OPERATOR));
+    kafka.request(&request, 0).unwrap().results[0].error_code
+}
+
+fn mechanisms(secured: &Secured) -> Vec<i8> {
+    let mut kafka = secured.kafka(0, &secured.user(OPERATOR));
+    let request = corelog_wire::DescribeUserScramCredentialsRequest::default();
+    let mut results = kafka.request(&request, 0).unwrap().results.into_iter();
+    let infos = results
+        .find(|result| result.user.as_str() == "alice")
+        .map(|result| result.credential_infos);
+    Vec::from_iter(infos.unwrap_or_default().iter().map(|info| info.mechanism))
+}
+
+#[test]
+fn password_that_kafka_revokes_for_one_mechanism_works_with_none() {
+    let (secured, old) = start();
+    for mechanism in [Sha256, Sha512] {
+        for new in [Some("new"), None] {
+            change_alice(&secured, json!({ "password": password("alice") }));
+            // The broker caches this login.
+            let mut session = secured.kafka(0, &old);
+            assert_eq!(
+                alter_mechanism(&secured, 0, mechanism, new),
+                ErrorCode::NONE
+            );
+            assert_eq!(
+                mechanisms(&secured),
+                Vec::from_iter(new.map(|_| mechanism as i8))
+            );
+            assert_eq!(whoami(&secured, &old), Err(401));
+            assert!(!is_served(&mut session));
+            let with_new = secured.anonymous().with_password("alice", "new");
+            assert_eq!(whoami(&secured, &with_new).is_ok(), new.is_some());
+        }
+    }
+}
+
+#[test]
+fn kafka_tools_set_both_mechanisms_in_two_requests_and_move_from_one_to_the_other() {
+    let secured = Setup::zones().cores(1).start();
+    let mut old = secured.create_user("default", "alice", "admin");
+    for (round, order) in [[Sha256, Sha512], [Sha256, Sha512], [Sha512, Sha256]]
+        .into_iter()
+        .enumerate()
+    {
+        let text = format!("password {round}");
+        for (index, mechanism) in [1, 2].into_iter().zip(order) {
+            assert_eq!(
+                alter_mechanism(&secured, index, mechanism, Some(&text)),
+                ErrorCode::NONE
+            );
+        }
+        let new = secured.anonymous().with_password("alice", &text);
+        wait::until("only the new password works, with both mechanisms", || {
+            whoami(&secured, &new).is_ok()
+                && whoami(&secured, &old) == Err(401)
+                && mechanisms(&secured) == [1, 2]
+        });
+        old = new;
+    }
+    // The same credential is no new password.
+    assert_eq!(
+        alter_mechanism(&secured, 0, Sha256, Some("password 2")),
+        ErrorCode::NONE
+    );
+    assert_eq!(mechanisms(&secured), [1, 2]);
+    assert_eq!(alter_mechanism(&secured, 0, Sha256, None), ErrorCode::NONE);
+    assert_eq!(mechanisms(&secured), [2]);
 }

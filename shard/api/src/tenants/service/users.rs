@@ -4,19 +4,20 @@ use corelog_engine::ids::TenantId;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::tenant::limits::USER_NAME_BYTES_MAX;
 use corelog_engine::tenant::{
-    Action, RegistryChange, Role, Rotation, ScramCredential, TenantAccess, User, UserDescription,
-    UserPatch,
+    Action, RegistryChange, Role, Rotation, ScramCredential, ScramMechanism, TenantAccess, User,
+    UserDescription, UserPatch,
 };
 use corelog_net::auth::user_name::is_external_subject;
 
-use crate::password_hashing::{Salts, hash_password};
+use crate::password_hashing::{Salts, hash_password, is_derived_by_broker};
 use crate::service::Service;
 
 /// The variants of a change to a user that depend on the user's current state.
 #[derive(Clone, Copy, PartialEq)]
 enum PatchMode {
     Plain,
-    CreateIfMissing,
+    /// A change from Kafka's API, which names single mechanisms and creates a missing user.
+    Kafka,
     DeleteAllCredentials,
 }
 
@@ -142,9 +143,9 @@ impl Users<'_> {
     }
 
     /// Like [`Self::alter`], but always replaces, and creates an unknown user in the principal's tenant (KIP-554).
+    /// A password that the patch revokes for one mechanism is revoked for the other too.
     pub async fn upsert(self, name: &str, patch: UserPatch) -> Result<(), DetailedRejection> {
-        self.patch_user(name, patch, PatchMode::CreateIfMissing)
-            .await
+        self.patch_user(name, patch, PatchMode::Kafka).await
     }
 
     /// Deletes all of a user's credentials, and sets its role in the same change if one is given.
@@ -191,7 +192,7 @@ impl Users<'_> {
         let scope = self.user_scope();
         let own_tenant = self.service.principal().tenant_id;
         let allows_external_login = self.service.is_operator();
-        let creates = mode == PatchMode::CreateIfMissing && patch.delete_credentials.is_empty();
+        let creates = mode == PatchMode::Kafka && patch.delete_credentials.is_empty();
         let committed = self.service.change_registry(false, move |registry| {
             let name = name.clone();
             let mut patch = patch.clone();
@@ -201,6 +202,10 @@ impl Users<'_> {
                         patch
                             .set_credentials
                             .retain(|new| !user.credentials.contains(new));
+                    }
+                    if mode == PatchMode::Kafka {
+                        let remnant = remnant_of_revoked_password(user, &patch);
+                        patch.delete_credentials.extend(remnant);
                     }
                     // Dropping nothing also works before the feature level that has old passwords.
                     patch
@@ -285,6 +290,26 @@ impl Users<'_> {
     fn user_scope(self) -> Option<TenantId> {
         (!self.service.is_operator()).then_some(self.service.principal().tenant_id)
     }
+}
+
+/// The mechanism with which a password would still log in, although `patch` revokes it for the other one.
+///
+/// The broker cannot compare the passwords of two mechanisms. A replacement therefore always removes the other credential, and
+/// an addition never does, so that a tool can set both in two requests. A deletion removes the other one only if the broker has
+/// derived both, so that a user can still move from one mechanism to the other.
+fn remnant_of_revoked_password(user: &User, patch: &UserPatch) -> Option<ScramMechanism> {
+    let revokes = match (&patch.set_credentials[..], &patch.delete_credentials[..]) {
+        ([new], []) => user.credential(new.mechanism)? != new,
+        ([], [deleted]) => {
+            user.credential(*deleted).is_some() && user.credentials.iter().all(is_derived_by_broker)
+        }
+        _ => false,
+    };
+    let mut stored = user
+        .credentials
+        .iter()
+        .map(|credential| credential.mechanism);
+    stored.find(|stored| revokes && patch.mechanisms().all(|named| named != *stored))
 }
 
 fn check_new_name(name: &str, is_operator: bool) -> Result<(), DetailedRejection> {
