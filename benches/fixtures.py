@@ -38,7 +38,7 @@ class Corelog(contextlib.AbstractContextManager):
         if zones:
             command = ["dev", f"--zones={zones}", f"--kafka-port={ports[0]}", f"--http-port={ports[3]}"]
         else:
-            command = ["serve", f"--kafka-listen={self.bootstrap}", f"--http-listen={self.http}"]
+            command = ["serve", f"--kafka-listen={self.bootstrap}", f"--http-listen={self.http}", "--authentication=optional"]
         log = directory / "corelog.log"
         self.process = start([program, *command, *settings, f"--cores={cores}", "--json", "--data-dir", self.data], log,
                              stdout=subprocess.PIPE)

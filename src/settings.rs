@@ -1,20 +1,24 @@
 //! Reads the settings of a broker from flags, environment variables and files.
 //!
 //! Precedence, highest first: flag, environment variable, configuration file, calibration file,
-//! default.
+//! default. That order also decides between two settings that exclude each other. A value that can have no effect is an error,
+//! unless a higher source has turned its feature off.
 
+mod dependencies;
 mod flags;
 pub mod next_start;
 pub mod reference;
 
-use std::collections::BTreeSet;
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::path::Path;
 
-use corelog_node::{Setting, Settings, SettingsError};
+use corelog_node::{List, Setting, Settings, SettingsError};
 use corelog_tuning::calibration::ServeSettings;
 use corelog_tuning::calibration_file;
 use serde_json::{Value, json};
 
+use self::dependencies::DEPENDENCIES;
 pub use self::flags::SettingFlags;
 use crate::failure::Failure;
 use crate::units::{BaseUnit, normalize_setting};
@@ -62,18 +66,26 @@ pub fn to_failure(error: SettingsError) -> Failure {
     }
 }
 
+/// Where a user has set a value, in ascending order of precedence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    File,
+    Variable,
+    Flag,
+}
+
 #[derive(Debug)]
 struct Loader {
     settings: Settings,
-    /// The keys that the configuration file, a flag or a variable has set.
-    explicit: BTreeSet<&'static str>,
+    /// The source of each key that a user has set.
+    sources: BTreeMap<&'static str, Source>,
 }
 
 impl Loader {
     fn new(settings: Settings) -> Self {
         Self {
             settings,
-            explicit: BTreeSet::new(),
+            sources: BTreeMap::new(),
         }
     }
 
@@ -94,15 +106,15 @@ impl Loader {
                 value = Value::from(number);
             }
             setting.set_value(&mut self.settings, value)?;
-            self.explicit.insert(setting.key());
+            self.sources.insert(setting.key(), Source::File);
         }
         Ok(())
     }
 
     fn apply_flags(&mut self, flags: &SettingFlags) -> Result<(), String> {
-        for (setting, text) in &flags.0 {
+        for (setting, text, source) in &flags.0 {
             setting.set_text(&mut self.settings, text)?;
-            self.explicit.insert(setting.key());
+            self.sources.insert(setting.key(), *source);
         }
         Ok(())
     }
@@ -123,7 +135,7 @@ impl Loader {
             ),
         ] {
             if let Some(value) = value
-                && !self.explicit.contains(key)
+                && !self.sources.contains_key(key)
             {
                 find(key)?.set_value(&mut self.settings, Value::from(value))?;
                 self.settings.calibrated.push(format!("{key} = {value}"));
@@ -132,7 +144,75 @@ impl Loader {
         Ok(())
     }
 
-    fn finish(self) -> Result<Settings, Failure> {
+    /// Which of two settings has the higher source.
+    fn compare_sources(&self, left: &str, right: &str) -> Ordering {
+        self.sources.get(left).cmp(&self.sources.get(right))
+    }
+
+    /// Whether a user has set the key to another value than its default. `--print-settings` writes a file with all defaults.
+    fn is_changed(&self, key: &str) -> bool {
+        self.sources.contains_key(key)
+            && Setting::named(key).is_some_and(|setting| {
+                let default = setting.default_value();
+                (self.settings.redacted()).any(|(other, value)| other == key && value != default)
+            })
+    }
+
+    fn choose_drives(&mut self) -> Result<(), String> {
+        let Settings {
+            data_dir,
+            data_dirs,
+            ..
+        } = &self.settings;
+        let is_contradictory = !data_dirs.is_empty() && !data_dirs.contains(data_dir);
+        match self.compare_sources("data_dir", "data_dirs") {
+            Ordering::Greater => self.settings.data_dirs = List::default(),
+            Ordering::Equal if is_contradictory && self.is_changed("data_dir") => {
+                return Err(format!(
+                    "data_dir = {} has no effect together with data_dirs; remove one of them",
+                    data_dir.display()
+                ));
+            }
+            Ordering::Equal | Ordering::Less => {}
+        }
+        Ok(())
+    }
+
+    /// If both have the same source, [`Settings::check`] reports the conflict.
+    fn choose_cores(&mut self) {
+        if self.settings.cores == 0 || self.settings.cpu_list().is_ok() {
+            return;
+        }
+        match self.compare_sources("cores", "cpus") {
+            Ordering::Greater => self.settings.cpus.clear(),
+            Ordering::Less => self.settings.cores = 0,
+            Ordering::Equal => {}
+        }
+    }
+
+    fn check_effects(&self) -> Result<(), String> {
+        let unmet = DEPENDENCIES
+            .iter()
+            .filter(|dependency| !(dependency.is_met)(&self.settings));
+        for dependency in unmet {
+            let is_overridden = |key: &str| {
+                (dependency.switches.iter()).any(|switch| self.compare_sources(switch, key).is_gt())
+            };
+            let mut keys = dependency.keys.iter();
+            if let Some(key) = keys.find(|key| self.is_changed(key) && !is_overridden(key)) {
+                return Err(format!(
+                    "{key} has no effect without {}; set that, or remove {key}",
+                    dependency.requirement
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn finish(mut self) -> Result<Settings, Failure> {
+        self.choose_drives().map_err(Failure::usage)?;
+        self.choose_cores();
+        self.check_effects().map_err(Failure::usage)?;
         let mut settings = self.settings;
         settings.data_dir = settings.drive_paths()[0].clone();
         settings.check().map_err(to_failure)?;
@@ -170,7 +250,7 @@ mod tests {
     }
 
     fn flag(key: &str, text: &str) -> SettingFlags {
-        SettingFlags(vec![(find(key).unwrap(), text.to_owned())])
+        SettingFlags(vec![(find(key).unwrap(), text.to_owned(), Source::Flag)])
     }
 
     fn merged(flags: SettingFlags, text: &str) -> Result<Settings, Failure> {
@@ -236,6 +316,107 @@ mod tests {
         assert_eq!(settings.config.default_partitions, 1);
     }
 
+    /// Loads words such as `file:cores=1 variable:cores=2 flag:cores=3`. The values of the file are TOML.
+    fn layered(words: &str) -> Result<Settings, Failure> {
+        let layer = |name: &'static str| {
+            words
+                .split(' ')
+                .filter_map(move |word| word.strip_prefix(name))
+        };
+        let mut flags = SettingFlags::default();
+        for (name, source) in [("variable:", Source::Variable), ("flag:", Source::Flag)] {
+            for (key, text) in layer(name).filter_map(|word| word.split_once('=')) {
+                flags.0.push((find(key).unwrap(), text.to_owned(), source));
+            }
+        }
+        merged(flags, &Vec::from_iter(layer("file:")).join("\n"))
+    }
+
+    #[test]
+    fn higher_source_wins_between_settings_that_exclude_each_other() {
+        for (words, expected) in [
+            ("file:data_dirs=['a','b'] flag:data_dir=c", r#"["c"] 0 "#),
+            (
+                "file:data_dirs=['a','b'] variable:data_dir=c",
+                r#"["c"] 0 "#,
+            ),
+            ("variable:data_dirs=a,b flag:data_dir=a", r#"["a"] 0 "#),
+            (
+                "file:data_dirs=['a'] flag:data_dir=/var/lib/corelog",
+                r#"["/var/lib/corelog"] 0 "#,
+            ),
+            (
+                "file:data_dir='c' variable:data_dirs=a,b",
+                r#"["a", "b"] 0 "#,
+            ),
+            ("variable:data_dir=c flag:data_dirs=a,b", r#"["a", "b"] 0 "#),
+            (
+                "file:data_dir='/var/lib/corelog' file:data_dirs=['a']",
+                r#"["a"] 0 "#,
+            ),
+            (
+                "flag:data_dir=c flag:data_dirs=a,b",
+                "data_dir = c has no effect",
+            ),
+            (
+                "file:data_dir='c' file:data_dirs=['a']",
+                "data_dir = c has no effect",
+            ),
+            ("file:cpus='0-3' flag:cores=2", "] 2 ."),
+            ("file:cpus='0-3' flag:cores=4", "] 4 0-3."),
+            ("variable:cores=2 flag:cpus=0-3", "] 0 0-3."),
+            ("flag:cores=2 flag:cpus=0-3", "set only one of them"),
+        ] {
+            let result = match layered(words) {
+                Ok(settings) => format!(
+                    "{:?} {} {}.",
+                    settings.drive_paths(),
+                    settings.cores,
+                    settings.cpus
+                ),
+                Err(failure) => failure.message,
+            };
+            assert!(result.contains(expected), "{words}: {result}");
+        }
+    }
+
+    #[test]
+    fn value_without_effect_is_an_error_unless_a_higher_source_turns_its_feature_off() {
+        let off = |switch: &str| match switch {
+            "journal_bytes_per_core" => String::from("0"),
+            _ => find(switch).unwrap().default_value().replace('"', ""),
+        };
+        for dependency in DEPENDENCIES {
+            for key in dependency.keys {
+                let values = ["true", "7", "127.0.0.1:7"];
+                let is_valid = |text: &&str| {
+                    find(key)
+                        .unwrap()
+                        .set_text(&mut Settings::default(), text)
+                        .is_ok()
+                };
+                let value = values.into_iter().rfind(is_valid).unwrap();
+                for switch in dependency.switches {
+                    let error = |source: &str| {
+                        let words =
+                            format!("variable:{key}={value} {source}:{switch}={}", off(switch));
+                        layered(&words)
+                            .err()
+                            .map(|failure| failure.message)
+                            .unwrap_or_default()
+                    };
+                    assert!(
+                        error("variable").starts_with(&format!("{key} has no effect")),
+                        "{key}"
+                    );
+                    assert!(!error("flag").contains("has no effect"), "{key} {switch}");
+                }
+            }
+        }
+        let defaults = reference::as_toml(reference::reference());
+        merged(SettingFlags::default(), &defaults).unwrap();
+    }
+
     #[test]
     fn file_accepts_units_and_errors_name_the_key() {
         let text = "control_lease_ms = '7d'\nmemory_bytes_per_core = '1GiB'\nzone = '1'";
@@ -257,7 +438,7 @@ mod tests {
 
     #[test]
     fn non_loopback_listener_requires_allow_unauthenticated() {
-        let exposed = "kafka_listen = \"10.0.0.1:9092\"";
+        let exposed = "kafka_listen = \"10.0.0.1:9092\"\nauthentication = 'optional'";
         let rejected = merged(SettingFlags::default(), exposed).unwrap_err();
         assert_eq!(rejected.code, 2);
         assert!(rejected.message.contains("allow_unauthenticated"));
@@ -271,7 +452,7 @@ mod tests {
 
     #[test]
     fn unsafe_authentication_settings_are_rejected() {
-        let exposed = "authentication = 'required'\nkafka_listen = '10.0.0.1:9092'";
+        let exposed = "kafka_listen = '10.0.0.1:9092'";
         for (text, remedy) in [
             (exposed, "allow_plaintext_credentials"),
             ("oauth_jwks = 'keys'\noauth_issuer = 'a'", "oauth_audience"),
@@ -296,7 +477,7 @@ mod tests {
 
     #[test]
     fn wildcard_listener_requires_advertised_host() {
-        let exposed = "kafka_listen = \"0.0.0.0:9092\"\nallow_unauthenticated = true";
+        let exposed = "kafka_listen = \"0.0.0.0:9092\"\nallow_plaintext_credentials = true";
         let rejected = merged(SettingFlags::default(), exposed).unwrap_err();
         assert!(rejected.message.contains("advertised_host"));
         let advertised = format!("{exposed}\nadvertised_host = \"queue.example\"");

@@ -175,6 +175,7 @@ class Corelog(KafkaProtocolSystem):
                 "data-dir": directory / f"broker-{index + 1}", "broker-id": index + 1, "zone": "abc"[index],
                 "cores": max(1, len(broker_cpus) // sharing), "machine-share": f"{cpus[:index + 1].count(broker_cpus)}/{sharing}",
                 "kafka-listen": f"127.0.0.1:{broker_ports[-1]}", "http-listen": f"127.0.0.1:{broker_ports[-2]}",
+                "authentication": "optional",
             }
             if self.count > 1:
                 flags |= {

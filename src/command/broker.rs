@@ -1,5 +1,7 @@
 //! `dev` and `serve`: run a broker in this process.
 
+mod variables;
+
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -32,6 +34,8 @@ use crate::{console, notify, stderr};
 pub const KAFKA_PORT: u16 = 9092;
 /// The default HTTP port of `dev`.
 pub const HTTP_PORT: u16 = 8080;
+/// The default port of the first virtual node of `dev`.
+const NODES_PORT: u16 = 9192;
 /// Interval between checks for failed broker threads and signals.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between checks for completed startup.
@@ -45,14 +49,14 @@ const CLUSTER_DURABILITY: &str = "with three replicas, every acknowledged record
 /// Arguments of `dev`.
 #[derive(Args, Debug)]
 pub struct DevArguments {
-    /// Data directory. Created if it does not exist.
-    #[arg(long, default_value = "corelog-data")]
-    pub data_dir: PathBuf,
+    /// Data directory, by default corelog-data. Created if it does not exist.
+    #[arg(long)]
+    data_dir: Option<PathBuf>,
     /// Drives per broker. The additional ones are directories next to the broker's own, ending in -drive-2 and so on.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=16))]
     drives: u8,
     /// Cores per broker; 0 chooses them from the CPU topology, or one core per broker with multiple zones.
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, env = "CORELOG_CORES", default_value_t = 0)]
     pub cores: usize,
     /// Require TLS and authentication. Writes a CA (ca.pem) and an operator's client profile
     /// (admin.toml) to the data directory.
@@ -75,11 +79,11 @@ pub struct DevArguments {
     pub peer_port: u16,
     /// Virtual Kafka nodes per broker, each with its own port and one or more cores; 0 disables
     /// them.
-    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=1024))]
+    #[arg(long, env = "CORELOG_VIRTUAL_NODES", default_value_t = 0, value_parser = clap::value_parser!(u16).range(0..=1024))]
     pub virtual_nodes: u16,
-    /// Port of the first virtual node. The other nodes of all zones use consecutive ports.
-    #[arg(long, default_value_t = 9192, value_parser = clap::value_parser!(u16).range(1..=60000))]
-    pub virtual_nodes_port: u16,
+    /// Port of the first virtual node, by default 9192. The other nodes of all zones use consecutive ports.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=60000))]
+    virtual_nodes_port: Option<u16>,
     /// Number of zones, each with one broker process: 1, 3 or 5.
     #[arg(long, default_value_t = 1, value_parser = parse_zones)]
     pub zones: u16,
@@ -99,6 +103,26 @@ pub struct DevArguments {
 }
 
 impl DevArguments {
+    /// The data directory.
+    pub fn data_dir(&self) -> &Path {
+        self.data_dir
+            .as_deref()
+            .unwrap_or(Path::new("corelog-data"))
+    }
+
+    /// Refuses the flags that the values of others leave without effect.
+    fn check(&self) -> Result<(), Failure> {
+        if self.peer_port != 0 && self.zones == 1 {
+            return Err(Failure::usage("--peer-port requires --zones 3 or 5"));
+        }
+        if self.virtual_nodes_port.is_some() && self.virtual_nodes == 0 {
+            return Err(Failure::usage(
+                "--virtual-nodes-port requires --virtual-nodes",
+            ));
+        }
+        Ok(())
+    }
+
     /// Creates and returns the `data_dirs` of the broker with the directory `first`. They are empty for one drive.
     pub(super) fn create_drives(&self, first: &Path) -> Result<Vec<PathBuf>, Failure> {
         if self.drives == 1 {
@@ -120,25 +144,25 @@ impl DevArguments {
     pub(super) fn store_url(&self) -> Result<String, Failure> {
         match &self.object_store_url {
             Some(url) => Ok(url.clone()),
-            None => directory_url(&self.data_dir.join(DEFAULT_DIRECTORY))
-                .map_err(|error| Failure::io(self.data_dir.display(), &error)),
+            None => directory_url(&self.data_dir().join(DEFAULT_DIRECTORY))
+                .map_err(|error| Failure::io(self.data_dir().display(), &error)),
         }
     }
 
     /// Prepares the files for `--secure`. Without that flag, rejects a secured directory.
     pub(super) fn security(&self) -> Result<Option<DevSecurity>, Failure> {
         if !self.secure {
-            return reject_secured(&self.data_dir, "pass --secure").map(|()| None);
+            return reject_secured(self.data_dir(), "pass --secure").map(|()| None);
         }
-        DataDirectory::check_available(&self.data_dir)
+        DataDirectory::check_available(self.data_dir())
             .map_err(|error| Failure::io("failed to open the data directory", &error))?;
-        zones::inspect(&self.data_dir, self.zones)?;
-        DevSecurity::open(&self.data_dir).map(Some)
+        zones::inspect(self.data_dir(), self.zones)?;
+        DevSecurity::open(self.data_dir()).map(Some)
     }
 
     /// The virtual node listener of the broker at `index`, if enabled.
     pub fn nodes(&self, index: u16) -> Option<VirtualNodeOptions> {
-        let port = self.virtual_nodes_port + index * self.virtual_nodes;
+        let port = self.virtual_nodes_port.unwrap_or(NODES_PORT) + index * self.virtual_nodes;
         (self.virtual_nodes > 0).then_some(VirtualNodeOptions {
             first: SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
             count: self.virtual_nodes,
@@ -217,20 +241,22 @@ fn restrict_umask() {
 
 /// Runs a standalone broker or a multi-zone cluster on loopback.
 pub fn dev(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
+    arguments.check()?;
+    let variables = variables::read(arguments)?;
     restrict_umask();
     stderr::start_queue()?;
     if arguments.zones > 1 {
-        return zones::run(arguments, output);
+        return zones::run(arguments, &variables, output);
     }
-    if ClusterDirectory::exists(&arguments.data_dir) {
+    if ClusterDirectory::exists(arguments.data_dir()) {
         return Err(Failure::usage(format!(
             "{} contains a multi-zone cluster; use --zones or a different --data-dir",
-            arguments.data_dir.display()
+            arguments.data_dir().display()
         )));
     }
     let security = arguments.security()?;
     let defaults = dev_defaults(arguments, security.as_ref())?;
-    let settings = settings::load(defaults, &SettingFlags::default(), None)?;
+    let settings = settings::load(defaults, &variables, None)?;
     report_calibrated_settings(&settings, output);
     let options = BrokerOptions::new(settings).map_err(to_failure)?;
     run(options, security.as_ref(), arguments.demo, output)
@@ -243,17 +269,18 @@ fn dev_defaults(
 ) -> Result<Settings, Failure> {
     let loopback = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string();
     let mut settings = Settings {
-        data_dir: arguments.data_dir.clone(),
-        data_dirs: List(arguments.create_drives(&arguments.data_dir)?),
+        data_dir: arguments.data_dir().to_owned(),
+        data_dirs: List(arguments.create_drives(arguments.data_dir())?),
         cores: arguments.cores,
         kafka_listen: loopback(arguments.kafka_port.unwrap_or(KAFKA_PORT)),
         http_listen: loopback(arguments.http_port.unwrap_or(HTTP_PORT)),
         virtual_nodes: arguments.virtual_nodes,
-        virtual_nodes_listen: loopback(arguments.virtual_nodes_port),
+        virtual_nodes_listen: loopback(arguments.virtual_nodes_port.unwrap_or(NODES_PORT)),
         io_backend: arguments.io_backend,
         object_store_url: arguments.object_store_url.clone().unwrap_or_default(),
         schema_registry_url: arguments.schema_registry_url.clone().unwrap_or_default(),
         calibration_file: arguments.calibration_file.clone().unwrap_or_default(),
+        authentication: AuthenticationMode::Optional,
         ..Settings::default()
     };
     settings.config.auto_create_topics = true;
@@ -285,7 +312,7 @@ pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> 
         arguments.config.as_deref(),
     )?;
     if !settings.requires_authentication() {
-        reject_secured(&settings.data_dir, "pass --authentication required")?;
+        reject_secured(&settings.data_dir, "set authentication = \"required\"")?;
     }
     report_calibrated_settings(&settings, output);
     if arguments.stop_on_stdin_close {

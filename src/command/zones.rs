@@ -17,6 +17,7 @@ use super::broker::{DevArguments, HTTP_PORT, KAFKA_PORT};
 use super::dev_security::DevSecurity;
 use crate::failure::Failure;
 use crate::output::Output;
+use crate::settings::SettingFlags;
 use crate::signals::stop_on_signal;
 
 /// Interval between checks of the broker processes and signals.
@@ -32,9 +33,13 @@ struct ClusterInfo<'a> {
 }
 
 /// Runs the brokers until a signal requests shutdown.
-pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
+pub fn run(
+    arguments: &DevArguments,
+    variables: &SettingFlags,
+    output: &Output,
+) -> Result<(), Failure> {
     let stop = stop_on_signal()?;
-    let directory = &arguments.data_dir;
+    let directory = arguments.data_dir();
     if DataDirectory::exists(directory) {
         return Err(Failure::usage(format!(
             "{} contains the data of a standalone broker; omit --zones or use a different --data-dir",
@@ -48,7 +53,10 @@ pub fn run(arguments: &DevArguments, output: &Output) -> Result<(), Failure> {
         .unwrap_or_default();
     let store_url = arguments.store_url()?;
     serve_arguments.extend([String::from("--object-store-url"), store_url]);
-    serve_arguments.push(String::from("--auto-create-topics=true"));
+    serve_arguments.extend(variables.to_arguments());
+    if variables.keys().all(|key| key != "auto_create_topics") {
+        serve_arguments.push(String::from("--auto-create-topics=true"));
+    }
     if let Some(url) = &arguments.schema_registry_url {
         serve_arguments.extend([String::from("--schema-registry-url"), url.clone()]);
     }

@@ -142,7 +142,11 @@ def test():
     follow_tour("Debian package", "unpacked/usr/bin")
     os.mkdir("package")
     package = Terminal("package", "unpacked/usr/bin")
-    quick_start(package, "corelog serve --config ../unpacked/etc/corelog/corelog.toml --data-dir data", package)
+    serve = "corelog serve --config ../unpacked/etc/corelog/corelog.toml --data-dir data"
+    with package.serving(serve):
+        package.run("curl --silent --include localhost:8080/v1/topics", "HTTP/1.1 401")
+        package.run("corelog whoami --auth-user admin --auth-password-file data/initial-operator-password", "operator")
+    quick_start(package, f"{serve} --authentication optional", package)
     check_image(package)
 
 

@@ -121,23 +121,18 @@ fn every_sample_configuration_starts_a_broker() {
             std::thread::sleep(Duration::from_millis(50));
         }
     }
-    let status = |access: &Access| {
-        let mut connection = Connection::open_as(&started[3].http, access).unwrap();
-        connection.request("GET", "/v1/topics", b"").unwrap().status
-    };
-    assert_eq!(
-        status(&Access::default()),
-        401,
-        "the image must not be open"
-    );
-    let generated = scratch
-        .path()
-        .join("container.toml/data/initial-operator-password");
-    let generated = fs::read_to_string(generated).unwrap();
-    assert_eq!(
-        status(&Access::default().with_password("admin", generated.trim())),
-        200
-    );
+    for standalone in &started[3..] {
+        let status = |access: &Access| {
+            let mut connection = Connection::open_as(&standalone.http, access).unwrap();
+            connection.request("GET", "/v1/topics", b"").unwrap().status
+        };
+        assert_eq!(status(&Access::default()), 401, "{}", standalone.sample);
+        let directory = scratch.path().join(standalone.sample);
+        let generated =
+            fs::read_to_string(directory.join("data/initial-operator-password")).unwrap();
+        let operator = Access::default().with_password("admin", generated.trim());
+        assert_eq!(status(&operator), 200, "{}", standalone.sample);
+    }
 
     let mut connection = Connection::open_as(&started[0].http, &operator).unwrap();
     let cluster = connection.request("GET", "/v1/cluster", b"").unwrap();

@@ -138,13 +138,189 @@ fn line_without_its_separator_is_refused() {
             "echo a,1 | corelog publish t --key-field 1",
             r#"line 1 does not contain the separator "\t""#,
         ),
-        ("echo | corelog publish t -K ,", "line 1 is empty"),
+        (
+            r"printf '\n\na' | corelog publish t -K ,",
+            "line 3 does not contain",
+        ),
         ("corelog publish t -K , a,1 b", "message 2 does not contain"),
     ] {
         home.fails(script, expected);
     }
     home.run(r"printf 'c\t1\n' | corelog publish t --key-field 1 --field-separator '\t'");
     assert_eq!(home.run("corelog consume t -o earliest -e -f %k"), "c");
+}
+
+#[test]
+fn publish_stores_the_records_of_a_text_file_or_names_the_line_that_it_refuses() {
+    let home = Home::start();
+    let csv = "--key-field 2 --field-separator ,";
+    let cases = [
+        (
+            r#""Li, Bo",k\n\nx,"k""\r\n""#,
+            csv,
+            "k=\"Li, Bo\",k;k\"\n=x,\"k\"\"\n\";",
+            "",
+        ),
+        (
+            r"\357\273\277k:1\r\n\357\273\277k:2\r\n\r\n",
+            "-K :",
+            "k=1;k=2;",
+            "",
+        ),
+        (r"1\n\n2\n\n\n", "", "=1;=;=2;", ""),
+        (r"\n", "-k k -Z", "k=NULL;", ""),
+        (
+            r#"x,k\n\ny,"k\nz,k\n"#,
+            csv,
+            "k=x,k;",
+            "line 3 has a field 2 that begins with a quote",
+        ),
+        (
+            r"k:1\nk:\353\n",
+            "-K :",
+            "k=1;",
+            "line 2 is not valid UTF-8",
+        ),
+        (
+            r"k:1\rk:2\r",
+            "-K :",
+            "",
+            "line 1 contains a carriage return",
+        ),
+        (r"k\0:\0", "-K :", "", "line 1 contains a NUL"),
+    ];
+    for (topic, (input, flags, stored, error)) in cases.into_iter().enumerate() {
+        let publish = format!(
+            "corelog topic create t{topic} -p 1; printf '{input}' | corelog publish t{topic} {flags}"
+        );
+        match error {
+            "" => drop(home.run(&publish)),
+            _ => home.fails(&publish, error),
+        }
+        let null = if flags.contains("-Z") { "-Z" } else { "" };
+        let consume = format!("corelog consume t{topic} -o earliest -e -f '%k=%v;' {null}");
+        assert_eq!(home.run(&consume), stored, "{input}");
+    }
+}
+
+#[test]
+fn flag_beats_variable_beats_file() {
+    let home = Home::start();
+    home.run("echo \"data_dirs = ['file']\" > config; mkdir file");
+    let serve = "serve --config config --kafka-listen 127.0.0.1:0 --http-listen 127.0.0.1:0";
+    let dev = "dev --kafka-port 0 --http-port 0";
+    for (variables, command, expected) in [
+        ("", serve.to_owned(), "file"),
+        ("CORELOG_DATA_DIR=variable", serve.to_owned(), "variable"),
+        (
+            "CORELOG_DATA_DIR=variable",
+            format!("{serve} --data-dir flag"),
+            "flag",
+        ),
+        (
+            "CORELOG_DATA_DIRS=file",
+            format!("{serve} --data-dir flag"),
+            "flag",
+        ),
+        (
+            "CORELOG_DATA_DIRS=file",
+            format!("{dev} --data-dir dev"),
+            "dev",
+        ),
+    ] {
+        let started = home.run(&format!(
+            "coproc broker {{ exec env {variables} \"$0\" {command} --cores 1 --json; }}
+             head -n 1 <&${{broker[0]}}; kill $broker_PID; wait"
+        ));
+        let field = format!(r#""data_dir":"{expected}""#);
+        assert!(started.contains(&field), "{variables} {command}: {started}");
+    }
+}
+
+#[test]
+fn dev_applies_the_variables_of_the_settings() {
+    let broker = Broker::start(Options {
+        setup: Some("export CORELOG_DEFAULT_PARTITIONS=7".into()),
+        ..Options::default()
+    });
+    let home = Home {
+        broker: broker.unwrap(),
+        directory: Scratch::new("home").unwrap(),
+    };
+    home.run("corelog topic create t; corelog publish t -p 6 x");
+}
+
+#[test]
+fn value_that_cannot_apply_is_a_usage_error() {
+    let home = Home::start();
+    for (script, expected) in [
+        (
+            "corelog serve --data-dir a --data-dirs b",
+            "data_dir = a has no effect",
+        ),
+        (
+            "corelog serve --data-dir a --tls-client-ca-file ca.pem",
+            "has no effect without tls",
+        ),
+        (
+            "CORELOG_ALLOW_UNAUTHENTICATED=true corelog serve --data-dir a",
+            "without authentication = \"optional\"",
+        ),
+        (
+            "CORELOG_DATA_DIR=a corelog dev",
+            "CORELOG_DATA_DIR does not apply",
+        ),
+        (
+            "CORELOG_AUTHENTICATION=required corelog dev",
+            "CORELOG_AUTHENTICATION does not apply",
+        ),
+        (
+            "CORELOG_TOPICS_MAX=many corelog dev",
+            "invalid CORELOG_TOPICS_MAX",
+        ),
+        ("corelog dev --peer-port 1", "requires --zones"),
+        (
+            "corelog dev --virtual-nodes-port 1",
+            "requires --virtual-nodes",
+        ),
+        (
+            "corelog ls --tls=false --ca-file ca.pem",
+            "both tls=false and",
+        ),
+        ("corelog ls --auth-mechanism PLAIN", "without a user"),
+        (
+            "CORELOG_PASSWORD=x corelog ls --auth-user a --auth-mechanism MD5",
+            "unknown mechanism",
+        ),
+        (
+            "CORELOG_PASSWORD=x CORELOG_PASSWORD_FILE=f corelog ls",
+            "both a password and",
+        ),
+        // Each has a flag that excludes the required one.
+        ("corelog publish t -K : --field-separator ,", "--key-field"),
+        ("corelog consume t --exec true --partition 0", "--share"),
+        ("corelog consume t -g g --lease 1s --rack a", "--share"),
+        (
+            "corelog consume t --group-protocol consumer --partition 0",
+            "--group",
+        ),
+        (
+            "corelog consume t -g g --share --exec true --timeout 1s",
+            "--post",
+        ),
+        ("corelog search t --follow --max-lateness 1s", "--to"),
+        (
+            "corelog cluster init a b c --no-object-store --object-store-options a=b",
+            "--object-store-url",
+        ),
+    ] {
+        let output = home.output(script);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.code() == Some(2) && error.contains(expected),
+            "{script}: {output:?}"
+        );
+    }
 }
 
 #[test]

@@ -7,11 +7,10 @@ use serde::{Deserialize, Serialize};
 use super::{Settings, SettingsError, optional_path};
 
 /// Whether clients must authenticate.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum AuthenticationMode {
     /// A client without credentials is an operator. Credentials are verified if presented.
-    #[default]
     Optional,
     /// A client without credentials can only use the health checks.
     Required,

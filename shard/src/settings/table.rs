@@ -136,7 +136,7 @@ settings! {
     peer_tls_ca_file: PathBuf = PathBuf::new();
     /// `required`: clients must authenticate. `optional`: a client without credentials is an operator, and credentials
     /// are verified if presented.
-    authentication: AuthenticationMode = AuthenticationMode::Optional;
+    authentication: AuthenticationMode = AuthenticationMode::Required;
     /// File with the password of the operator `admin`, which is created if the cluster has no operator. If empty, a standalone
     /// broker that requires authentication generates the password, as `initial-operator-password` in its data directory.
     initial_operator_password_file: PathBuf = PathBuf::new();

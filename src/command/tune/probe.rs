@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use anstyle::{AnsiColor, Style};
 use clap::Args;
-use corelog_node::{List, Settings};
+use corelog_node::Settings;
 use corelog_tuning::probe::{Finding, Report, Severity};
 
 use crate::escape::Paint;
@@ -55,14 +55,16 @@ impl ProbeArguments {
         if self.config.is_none() {
             defaults.data_dir = PathBuf::from("corelog-data");
         }
-        let mut settings =
-            settings::load(defaults, &SettingFlags::default(), self.config.as_deref())?;
-        if let Some(first) = self.data_dir.first() {
-            settings.data_dir = first.clone();
-            settings.data_dirs = List(self.data_dir.clone());
+        let mut flags = SettingFlags::default();
+        let drives = Vec::from_iter(self.data_dir.iter().map(|path| path.to_string_lossy()));
+        for (key, text) in [
+            ("data_dirs", (!drives.is_empty()).then(|| drives.join(","))),
+            ("cores", self.cores.map(|cores| cores.to_string())),
+            ("cpus", self.cpus.clone()),
+        ] {
+            text.map_or(Ok(()), |text| flags.add(key, text))?;
         }
-        settings.cores = self.cores.unwrap_or(settings.cores);
-        settings.cpus = self.cpus.clone().unwrap_or(settings.cpus);
+        let settings = settings::load(defaults, &flags, self.config.as_deref())?;
         let cores = settings.core_count().map_err(to_failure)?;
         let cpus = settings.cpu_list().map_err(to_failure)?;
         for path in settings.drive_paths().iter().filter(|path| !path.exists()) {

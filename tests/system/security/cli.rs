@@ -146,8 +146,8 @@ fn restart_on_new_ports(zones: u16) {
     );
     let directory = if zones == 1 { "." } else { "zone-a" };
     shell.fails(
-        &format!("corelog serve --data-dir {directory}"),
-        "--authentication required",
+        &format!("corelog serve --data-dir {directory} --authentication optional"),
+        "set authentication = \"required\"",
     );
     let _second = start();
     assert_eq!(

@@ -222,12 +222,19 @@ fn only_a_broker_with_a_valid_certificate_and_its_own_session_can_join() {
     assert_eq!(probe.status, 200);
     second.kill9().unwrap();
 
-    first.set_argument("--peer-tls", "off");
+    let turn_off = |broker: &mut Broker| {
+        broker.set_argument("--peer-tls", "off");
+        broker.set_argument("--peer-tls-ca-file", "");
+    };
+    turn_off(&mut first);
     first.restart().unwrap();
     assert_start_fails(&mut second, "has peer_tls = off");
     first.stop().unwrap();
     first.set_argument("--peer-tls", "required");
+    first.set_argument("--peer-tls-ca-file", authority.ca_file().to_str().unwrap());
     first.restart().unwrap();
+    turn_off(&mut second);
+    assert_start_fails(&mut second, "requires TLS");
 
     for port in [port, port + 1] {
         for identity in [None, Some(foreign.issue("broker").unwrap())] {
@@ -246,7 +253,6 @@ fn only_a_broker_with_a_valid_certificate_and_its_own_session_can_join() {
         .unwrap();
     for (issuer, flag, value, expected) in [
         (&foreign, "--zone", "b", "invalid peer certificate"),
-        (&authority, "--peer-tls", "off", "requires TLS"),
         (
             &authority,
             "--peer-advertised-host",

@@ -2,8 +2,11 @@
 
 use std::ffi::OsString;
 
+use clap::builder::Resettable;
+use clap::error::ErrorKind;
 use clap::{ArgMatches, Command, FromArgMatches};
 
+use crate::forwarded::edit_subcommand;
 use crate::suggestions::add_equivalent;
 
 /// The arguments of this process, starting with the program's name, in the order that [`parse`] expects.
@@ -13,10 +16,34 @@ pub fn arguments() -> Vec<OsString> {
 
 /// Parses `arguments`. For `--help`, `--version` and invalid arguments, prints the text and exits.
 pub fn parse<T: FromArgMatches>(definition: Command, arguments: &[OsString]) -> (T, ArgMatches) {
-    definition
-        .try_get_matches_from(arguments)
+    try_matches(definition, arguments)
         .and_then(|matches| Ok((T::from_arg_matches(&matches)?, matches)))
         .unwrap_or_else(|error| add_equivalent(error).exit())
+}
+
+/// Parses `arguments`, and refuses a flag without the one that it requires.
+///
+/// clap waives a requirement if the required flag conflicts with a given one. The first flag would then be ignored, as `--exec`
+/// is next to `--partition`, which excludes `--share`. So the arguments are also parsed without the conflicts.
+///
+/// # Errors
+/// For invalid arguments, `--help` and `--version`.
+pub fn try_matches(definition: Command, arguments: &[OsString]) -> Result<ArgMatches, clap::Error> {
+    let matches = definition.clone().try_get_matches_from(arguments)?;
+    match without_conflicts(definition, &matches).try_get_matches_from(arguments) {
+        Err(error) if error.kind() == ErrorKind::MissingRequiredArgument => Err(error),
+        _ => Ok(matches),
+    }
+}
+
+/// Removes the conflicts of the subcommand that `matches` has chosen.
+fn without_conflicts(command: Command, matches: &ArgMatches) -> Command {
+    match matches.subcommand() {
+        Some((name, matches)) => {
+            edit_subcommand(command, name, |child| without_conflicts(child, matches))
+        }
+        None => command.mut_args(|argument| argument.conflicts_with(Resettable::<clap::Id>::Reset)),
+    }
 }
 
 /// Moves `-b` and `--profile` from before the command to after it. They are not global flags,

@@ -76,6 +76,7 @@ impl Profile {
             self.password = Some(Secret::from_file(&path)?);
         }
         self.check().map_err(Failure::usage)?;
+        self.sasl_mechanism()?;
         Ok(self)
     }
 
@@ -103,6 +104,7 @@ impl Profile {
                 error.message()
             ))
         })?;
+        profile.check_source(format_args!("profile {name}"))?;
         for file in profile.files() {
             *file = path.with_file_name(&file);
         }
@@ -132,6 +134,31 @@ impl Profile {
         }
     }
 
+    /// Refuses the values of one source of which only one could apply.
+    fn check_source(&self, source: impl std::fmt::Display) -> Result<(), Failure> {
+        let has_tls_files = self.ca_file.is_some() || self.certificate_file.is_some();
+        let conflicts = [
+            (
+                self.password.is_some() && self.password_file.is_some(),
+                "a password and a password file",
+            ),
+            (
+                self.token.is_some() && self.token_file.is_some(),
+                "a token and a token file",
+            ),
+            (
+                self.tls == Some(false) && has_tls_files,
+                "tls=false and a CA or certificate file",
+            ),
+        ];
+        match conflicts.into_iter().find(|(is_conflict, _)| *is_conflict) {
+            Some((_, both)) => Err(Failure::usage(format!(
+                "{source} has both {both}; remove one of them"
+            ))),
+            None => Ok(()),
+        }
+    }
+
     fn check(&self) -> Result<(), String> {
         match (&self.user, &self.password) {
             (Some(user), _) if self.has_token() => Err(format!(
@@ -142,6 +169,9 @@ impl Profile {
             )),
             (None, Some(_)) => {
                 Err("a password is configured without a user; pass --auth-user".into())
+            }
+            (None, None) if self.mechanism.is_some() => {
+                Err("a SASL mechanism is configured without a user; pass --auth-user, or remove the mechanism".into())
             }
             _ if self.certificate_file.is_some() != self.key_file.is_some() => {
                 Err("a client certificate needs both --certificate-file and --key-file".into())

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 pub enum Mode {
     /// `corelog dev`, which always listens on 127.0.0.1.
     Dev,
-    /// `corelog serve`.
+    /// `corelog serve`. Like `dev`, it is open unless the arguments set `--authentication`.
     Serve,
 }
 
@@ -26,7 +26,7 @@ pub struct BrokerConfig {
     pub kafka: SocketAddrV4,
     /// The HTTP listener.
     pub http: SocketAddrV4,
-    /// Further arguments. The flag of a listener, followed by its value, replaces the address above.
+    /// Further arguments. Those for the listeners and the drives replace the values above.
     pub arguments: Vec<String>,
 }
 
@@ -50,15 +50,22 @@ impl BrokerConfig {
             ),
         };
         let mut line: Vec<OsString> = vec![subcommand.into()];
-        line.extend(["--data-dir".into(), self.data_directory.clone().into()]);
+        if !self.has_flag("--data-dirs") {
+            line.extend(["--data-dir".into(), self.data_directory.clone().into()]);
+        }
         line.extend(["--cores".into(), self.cores.to_string().into()]);
-        for (flag, value) in listeners {
-            if !self.arguments.iter().any(|argument| argument == flag) {
+        let open = (self.mode == Mode::Serve).then(|| ("--authentication", "optional".to_owned()));
+        for (flag, value) in listeners.into_iter().chain(open) {
+            if !self.has_flag(flag) {
                 line.extend([flag.into(), value.into()]);
             }
         }
         line.extend(self.arguments.iter().map(OsString::from));
         line
+    }
+
+    fn has_flag(&self, flag: &str) -> bool {
+        (self.arguments.iter()).any(|argument| argument.split('=').next() == Some(flag))
     }
 }
 
@@ -123,7 +130,7 @@ mod tests {
         };
         assert_eq!(
             config.command_line().join(" ".as_ref()),
-            "serve --data-dir data --cores 2 --kafka-listen 127.0.0.1:1 --http-listen 0.0.0.0:3"
+            "serve --data-dir data --cores 2 --kafka-listen 127.0.0.1:1 --authentication optional --http-listen 0.0.0.0:3"
         );
     }
 }

@@ -113,7 +113,7 @@ securityContext:
 {{- $settings = merge $settings (dict "tls" "required" "tls_certificate_file" "/etc/corelog/broker.pem" "tls_key_file" "/etc/corelog/broker.key") }}
 {{- $settings = merge $settings (dict "peer_tls" "required" "peer_tls_ca_file" "/etc/corelog/ca.pem") }}
 {{- else }}
-{{- $_ := set $settings "allow_unauthenticated" true }}
+{{- $settings = merge $settings (dict "authentication" "optional" "allow_unauthenticated" true) }}
 {{- end }}
 {{- if .Values.external.enabled }}
 {{- $_ := set $settings "external_kafka_listen" "0.0.0.0:9094" }}

@@ -108,9 +108,11 @@ impl TestCluster {
                 }),
                 brokers_on_machine: Some(count),
             };
+            let is_open =
+                !(spec.arguments.iter()).any(|given| given.starts_with("--authentication"));
             let settings = [
                 ["--seed-brokers", &seed_address],
-                ["--allow-unauthenticated", "true"],
+                ["--allow-unauthenticated", &is_open.to_string()],
                 ["--disk-low-free-bytes", "2000000"],
                 ["--disk-full-free-bytes", "1000000"],
             ];

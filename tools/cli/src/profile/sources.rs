@@ -32,6 +32,8 @@ impl Profile {
 
     fn combine(mut self, environment: Environment<'_>) -> Result<Self, Failure> {
         let variables = Self::from_variables(environment)?;
+        self.check_source("the command line")?;
+        variables.check_source("the environment")?;
         let selection = environment("CORELOG_PROFILE");
         let selected = selection.as_ref().filter(|name| !name.is_empty());
 
@@ -134,8 +136,11 @@ impl Profile {
     }
 
     /// Fills the gaps from a source of lower precedence.
-    fn overriding(mut self, lower: Self) -> Self {
+    fn overriding(mut self, mut lower: Self) -> Self {
         let implies_tls = self.uses_tls();
+        if self.tls == Some(false) {
+            (lower.ca_file, lower.certificate_file, lower.key_file) = (None, None, None);
+        }
         let is_other_identity = match &self.user {
             Some(_) => lower.user.is_some() && self.user != lower.user,
             None => self.has_token() || self.certificate_file.is_some(),
@@ -151,6 +156,9 @@ impl Profile {
                 self.token_file = lower.token_file;
             }
         }
+        if self.user.is_some() || !is_other_identity {
+            self.mechanism = self.mechanism.or(lower.mechanism);
+        }
         if !self.has_addresses() {
             self.path = self.path.or(lower.path);
         }
@@ -164,7 +172,6 @@ impl Profile {
             ca_file: self.ca_file.or(lower.ca_file),
             certificate_file: self.certificate_file.or(lower.certificate_file),
             key_file: self.key_file.or(lower.key_file),
-            mechanism: self.mechanism.or(lower.mechanism),
             ..self
         }
     }
@@ -248,6 +255,16 @@ mod tests {
             ("PROFILE=@prod PASSWORD=x --auth-user bob", "p1,p2 - bob x"),
             ("PROFILE=@prod --auth-user bob", "p1,p2 - bob -"),
             ("PROFILE=@alice BOOTSTRAP=s1 PASSWORD=x", "s1 - alice x"),
+            // Only one of the two values could apply.
+            (
+                "USER=a PASSWORD=x PASSWORD_FILE=f",
+                "environment has both a password and",
+            ),
+            ("TOKEN=x TOKEN_FILE=f", "environment has both a token and"),
+            (
+                "CLIENT_TLS=false CA_FILE=f",
+                "environment has both tls=false and",
+            ),
             // Nothing shows which cluster is meant.
             (
                 "PROFILE=@staging BOOTSTRAP=p1",
