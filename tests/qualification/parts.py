@@ -23,7 +23,7 @@ FIRST_SEED = 200_000_000
 SEEDS_PER_STEP = 500
 CLIENT_GROUPS = ["kafka", "kafka_tools", "languages", "native_client", "openapi", "real_clients"]
 FAULT_GROUPS = ["fault_matrix", "crashes", "faults", "power_cut", "zone_faults"]
-UPGRADE_TESTS = "zones::upgrade::|directories::directories_of_releases|.*first_release"
+UPGRADE_TESTS = "zones::upgrade::|directories::directories_of_releases|.*previous_release"
 # The long variants of these groups take half an hour.
 COSTLY_GROUPS = ["request_costs", "size_limits"]
 # The searches of the model checker that take more than a minute.
@@ -225,15 +225,15 @@ def faults(programs, options):
 
 
 def upgrade(programs, options):
-    """Rolling upgrades and rollbacks of three brokers under load, from 0.1.0 and to an imitated next version.
-    Also the examples of 0.1.0, and the data directories that releases have written."""
+    """Rolling upgrades and rollbacks of three brokers under load, from 0.2.0 and to an imitated next version.
+    Also the examples of 0.2.0, and the data directories that releases have written."""
     return [system_step(programs, options, "upgrade", "system", f"TEST_FILTER=^({UPGRADE_TESTS})")]
 
 
 def system(programs, options):
     """The long variants of the system tests that are not in `faults`, `upgrade` or `clients`, and some tests again with epoll.
     Those of request costs and size limits use their largest inputs only at full size."""
-    steps = system_steps(programs, options, lambda group: group not in [*CLIENT_GROUPS, *FAULT_GROUPS, "first_release"])
+    steps = system_steps(programs, options, lambda group: group not in [*CLIENT_GROUPS, *FAULT_GROUPS, "previous_release"])
     return [*steps, system_step(programs, options, "epoll", "epoll")]
 
 

@@ -19,7 +19,7 @@ use corelog_harness::wait;
 use corelog_wire::ErrorCode;
 use serde_json::{Value, json};
 
-use crate::{first_release, readme};
+use crate::{previous_release, readme};
 
 /// What every ledger prints for Alice's payments.
 const FIRST_BOOKINGS: [&str; 3] = [
@@ -266,31 +266,33 @@ fn run_worker(language: &'static str) {
     guide.check_bookings(&mut guide.start_example("worker"), "ledger");
 }
 
-/// Starts the page of 0.1.0 on a broker of that version, and finishes it after the upgrade.
-fn follow_first_page(language: &'static str) {
-    let page = fs::read_to_string(first_release::file(&format!("source/docs/{language}.md")));
-    let programs = first_release::file(if language == "rust" {
+/// Starts the page of 0.2.0 on a broker of that version, and finishes it after the upgrade.
+fn follow_previous_page(language: &'static str) {
+    let page = fs::read_to_string(previous_release::file(&format!(
+        "source/docs/{language}.md"
+    )));
+    let programs = previous_release::file(if language == "rust" {
         "examples"
     } else {
         "clients/bin"
     });
     let options = Options {
-        program: Some(first_release::file("corelog")),
+        program: Some(previous_release::file("corelog")),
         ..Options::default()
     };
     let mut guide = Guide::start_with(language, &page.unwrap(), programs, options);
     run(&mut guide.example("publish"));
-    first_release::upgrade(&mut guide.broker);
+    previous_release::upgrade(&mut guide.broker);
     guide.shell("corelog cluster finalize-upgrade");
     guide.check_consumer();
     guide.check_bookings(&mut guide.start_example("worker"), "ledger");
 }
 
 #[test]
-#[ignore = "requires the first release, Maven, Node.js, the Go clients"]
-fn pages_of_the_first_release_work() {
+#[ignore = "requires the previous release, Maven, Node.js, the Go clients"]
+fn pages_of_the_previous_release_work() {
     for language in ["rust", "python", "go", "java", "typescript"] {
-        follow_first_page(language);
+        follow_previous_page(language);
     }
 }
 

@@ -27,7 +27,7 @@ mod error_values;
 mod fault_matrix;
 mod faults;
 mod first_cluster;
-mod first_release;
+mod previous_release;
 mod group_growth;
 mod health;
 mod http;

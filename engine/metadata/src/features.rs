@@ -25,11 +25,8 @@ impl FeatureLevel {
     /// The level of version 0.1.0, and of an empty image.
     pub const INITIAL: Self = Self(1);
 
-    /// The first level of version 0.2.0. It adds format 2 of the retry log, `corelog.retention.wait`, the former dead-letter topics
-    /// of a subscription, and marks for discarded dead letters and for the positions that a mirror has copied.
-    ///
-    /// Below it, a return with a delay uses an attempt, `leases:renew` and `messages:retry` are refused, and HTTP workers are not
-    /// listed as members.
+    /// The first level of version 0.2.0. It adds `corelog.retention.wait`, the former dead-letter topics of a subscription, and
+    /// `read_committed` as the default of share groups.
     pub const V0_2: Self = Self(3);
 
     /// The level of version 0.2.0. It adds old passwords, and user names such as URIs and distinguished names.

@@ -15,8 +15,7 @@ impl Image {
 
     /// Whether a reset of a group in this topic yields a position that holds nothing, because the topic is a mirror.
     pub fn marks_copied_positions(&self, topic: TopicId) -> bool {
-        self.feature_level >= FeatureLevel::V0_2
-            && (self.topic(topic)).is_some_and(|topic| topic.settings.mirror_source().is_some())
+        (self.topic(topic)).is_some_and(|topic| topic.settings.mirror_source().is_some())
     }
 
     /// Whether a group has left it to its topics whether their retention waits for it.

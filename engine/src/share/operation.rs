@@ -96,13 +96,7 @@ requests! {
         needs_writable_log: true,
     }
 
-    /// Selects the failure sequences whose dead letters were redriven.
-    #[n(7)]
-    FindRedriven(#[n(0)] sequences: Vec<u64>) -> Vec<u64> {
-        access: Access::Describe,
-        retry: RetrySafety::ReadOnly,
-        needs_writable_log: true,
-    }
+    // The number 7 must not be reused.
 
     /// For each range of source offsets that the source has deleted, whether the retry log may still deliver or
     /// dead-letter one of its messages.
@@ -216,7 +210,7 @@ requests! {
     }
 
     /// Makes the retries of a key, or of all keys, due at once. Examines a bounded number of messages from the offset. Returns the
-    /// number of retries, and the offset at which to continue. Brokers of 0.1.0 cannot decode it.
+    /// number of retries, and the offset at which to continue.
     #[n(34)]
     RetryNow(#[n(0)] key: Option<ByteVec>, #[n(1)] from: Offset) -> (u64, Option<Offset>) {
         access: Access::Consume,
@@ -224,7 +218,7 @@ requests! {
         needs_writable_log: true,
     }
 
-    /// Extends the leases of a worker. Brokers of 0.1.0 cannot decode it.
+    /// Extends the leases of a worker.
     #[n(35)]
     Renew(#[n(0)] renewal: Renewal) -> Renewed {
         access: Access::Consume,

@@ -357,7 +357,7 @@ pub enum Outcome {
     /// The message never reached a worker, or its worker hands it back. It is available again, and the attempt does not count.
     #[n(3)]
     Return,
-    /// Like `Return`, but the message and its key wait this many milliseconds. Brokers of 0.1.0 cannot decode it.
+    /// Like `Return`, but the message and its key wait this many milliseconds.
     #[n(4)]
     Defer(#[n(0)] u64),
 }

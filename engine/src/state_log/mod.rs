@@ -204,10 +204,7 @@ impl<M: StateMachine> StateContext<'_, M> {
     /// Appends a record for each encoded entry, in as many batches as they need.
     pub fn append_values(&mut self, entries: impl Iterator<Item = Vec<u8>>) {
         let timestamp_ms = i64::try_from(self.now.wall.0).unwrap_or(0);
-        let level = self.image.feature_level();
-        let mut values = entries
-            .map(|entry| values::to_value(entry, level))
-            .peekable();
+        let mut values = entries.map(values::to_value).peekable();
         while values.peek().is_some() {
             let mut builder = BatchBuilder::new(BatchOptions {
                 batch_bytes_max: usize::MAX,

@@ -1,7 +1,7 @@
 //! The record format of the transaction coordinators and the object catalog.
 //!
-//! A record has no key. Its value is a version byte, followed by an entry in CBOR. Below [`FeatureLevel::V0_2`] the version is
-//! omitted. The two forms cannot be confused, because an entry is a CBOR array and no version has the value of its first byte.
+//! A record has no key. Its value is a version byte, followed by an entry in CBOR. Version 0.1.0 has
+//! omitted that byte. The two forms cannot be confused, because an entry is a CBOR array and no version has the value of its first byte.
 
 use alloc::format;
 use alloc::string::{String, ToString};
@@ -13,7 +13,6 @@ use minicbor::Decode;
 
 use super::Replayed;
 use crate::encoding::decode;
-use crate::metadata::FeatureLevel;
 
 const VERSION: u8 = 1;
 
@@ -22,13 +21,9 @@ const UNVERSIONED: RangeInclusive<u8> = 0x80..=0x9f;
 
 const _: () = assert!(VERSION < *UNVERSIONED.start());
 
-/// The value that stores an encoded entry in a cluster at this level.
-pub(super) fn to_value(mut entry: Vec<u8>, level: FeatureLevel) -> Vec<u8> {
-    let is_array = entry.first().is_some_and(|byte| UNVERSIONED.contains(byte));
-    assert!(is_array, "an entry of a state log is not a CBOR array");
-    if level >= FeatureLevel::V0_2 {
-        entry.insert(0, VERSION);
-    }
+/// The value that stores an encoded entry.
+pub(super) fn to_value(mut entry: Vec<u8>) -> Vec<u8> {
+    entry.insert(0, VERSION);
     entry
 }
 
@@ -69,14 +64,11 @@ mod tests {
     const ENTRY: [u8; 3] = [0x82, 5, 6];
 
     #[test]
-    fn version_is_written_from_its_feature_level_on_and_both_forms_are_read() {
-        for (level, expected) in [
-            (FeatureLevel::INITIAL, ENTRY.as_slice()),
-            (FeatureLevel::V0_2, &[1, 0x82, 5, 6]),
-        ] {
-            let value = to_value(ENTRY.into(), level);
-            assert_eq!(value, expected);
-            assert_eq!(parse(&value), Ok((5_u8, 6_u8)));
+    fn version_is_written_and_both_forms_are_read() {
+        let value = to_value(ENTRY.into());
+        assert_eq!(value, [1, 0x82, 5, 6]);
+        for value in [value.as_slice(), &ENTRY] {
+            assert_eq!(parse(value), Ok((5_u8, 6_u8)));
         }
     }
 

@@ -138,9 +138,8 @@ pub struct Tenant {
     #[cfg_attr(feature = "openapi", schema(value_type = Quotas))]
     pub quotas: BTreeMap<String, u64>,
     /// The limits that were set for this tenant.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(value_type = Option<Quotas>, nullable = false))]
-    pub own_quotas: Option<BTreeMap<String, u64>>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Quotas))]
+    pub own_quotas: BTreeMap<String, u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

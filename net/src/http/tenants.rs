@@ -106,7 +106,7 @@ pub fn tenant_view(tenant: &Tenant) -> TenantView {
         priority: tenant.priority.to_api(),
         pool: tenant.pool.clone(),
         quotas: by_name(&tenant.quotas),
-        own_quotas: Some(by_name(&tenant.own_quotas)),
+        own_quotas: by_name(&tenant.own_quotas),
     }
 }
 

@@ -82,17 +82,12 @@ pub fn tenants(
 ) -> Result<BTreeMap<String, u64>, Failure> {
     let mut partition_quotas = BTreeMap::new();
     for tenant in brokers.list(operations::list_tenants())? {
-        let Some(quotas) = &tenant.own_quotas else {
-            return Err(Failure::new(
-                "the brokers run version 0.1.0, which cannot be exported or applied to; upgrade them",
-            ));
-        };
         let mut entry = Entry::default();
         entry.set("weight", tenant.weight, Handling::Kept);
         entry.set("priority", &tenant.priority, Handling::Kept);
         entry.set("pool", tenant.pool.as_deref().unwrap_or(""), Handling::Kept);
         live.add(&tenant.name, Item::Tenant, entry);
-        live.add(&tenant.name, Item::Quotas, entry_of(quotas));
+        live.add(&tenant.name, Item::Quotas, entry_of(&tenant.own_quotas));
         let limit = tenant.quotas.get(PARTITIONS);
         partition_quotas.extend(limit.map(|limit| (tenant.name.clone(), *limit)));
     }

@@ -9,7 +9,6 @@ mod retention;
 mod share_groups;
 mod standalone;
 mod topics;
-mod unfinalized;
 mod users;
 
 use std::collections::BTreeMap;

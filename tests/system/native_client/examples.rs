@@ -14,9 +14,9 @@ fn every_example_runs_against_a_fresh_broker() {
 }
 
 #[test]
-#[ignore = "requires the first release"]
-fn examples_of_the_first_release_run_with_this_client() {
-    run_examples(&crate::first_release::file("examples"));
+#[ignore = "requires the previous release"]
+fn examples_of_the_previous_release_run_with_this_client() {
+    run_examples(&crate::previous_release::file("examples"));
 }
 
 fn run_examples(examples: &Path) {

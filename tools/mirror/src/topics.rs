@@ -16,8 +16,6 @@ use crate::{Mirror, Pair, Plan};
 const LOCAL_SETTINGS: [&str; 3] = [SOURCE_SETTING, "corelog.durability", "corelog.leader.zone"];
 /// After the creation, this setting is copied with the partitions, together with the candidates that remain.
 const PARTITIONER_SETTING: &str = "corelog.partitioner";
-/// Only an explicit value is copied. Version 0.1.0 reports a default that would opt the mirror into references.
-const INLINE_SETTING: &str = "corelog.inline.max.bytes";
 const DELETE_TIMEOUT_MS: i32 = 15_000;
 /// The most topics in one request that confirms their candidate partitioners.
 const CONFIRMED_TOPICS_MAX: usize = 1_000;
@@ -71,9 +69,6 @@ async fn sync_settings(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), M
         .filter(|(name, _)| *name != PARTITIONER_SETTING)
         .filter_map(|(name, setting)| {
             let current = pair.target.settings.get(name)?;
-            if name == INLINE_SETTING && setting.is_default {
-                return (!current.is_default).then_some((name.as_str(), None));
-            }
             let value = setting.value.as_str();
             (current.value != value).then_some((name.as_str(), Some(value)))
         });

@@ -134,11 +134,8 @@ impl<R: Runtime> Shared<R> {
             NO_TIMESTAMP if record.delay_ms.is_none() => wall_ms(),
             explicit => explicit,
         };
-        // During a rolling upgrade, the leader may run version 0.1.0, which would ignore the delay.
-        let estimate = |delay_ms: u64| delay_ms.saturating_add_signed(wall_ms());
         let record = ProducerRecord {
             timestamp_ms,
-            deliver_at_ms: record.delay_ms.map(estimate).or(record.deliver_at_ms),
             ..*record
         };
         let (result, driver) = self.with(|state| {

@@ -53,7 +53,7 @@ rows! {
     /// The most consecutive messages of one ordered key in a fetch of a Kafka share consumer. Above 1, the consumer must stop a key at its first failure.
     RunMaxLength("corelog.run.max.length") = int(1, 10_000, 1), get run_max: u32;
     /// Where a share group starts to read a topic: latest, earliest, or a time in the past such as by_duration:PT1H.
-    AutoOffsetReset("share.auto.offset.reset") = Domain::StartPosition, at_level start_position: StartPosition;
+    AutoOffsetReset("share.auto.offset.reset") = Domain::StartPosition, get start_position: StartPosition;
     /// Kafka's name for corelog.retry.max.attempts, which takes precedence if the group sets both.
     DeliveryCountLimit("share.delivery.count.limit") = Setting::RetryMaxAttempts.domain(), if_set delivery_count_limit: u32;
     /// Milliseconds between the heartbeats of a share consumer.
@@ -143,14 +143,11 @@ impl GroupConfig {
         self.0.get(setting.name()).map(String::as_str)
     }
 
-    /// All brokers must agree on a default, so those of version 0.1.0 count as stored until the upgrade is finalized.
+    /// The groups of version 0.1.0 rely on its default isolation level, which the finalization of the upgrade stores for them.
     fn stored_at(&self, setting: GroupSetting, level: FeatureLevel) -> Option<&str> {
-        self.stored(setting).or(match setting {
-            _ if level >= FeatureLevel::V0_2 => None,
-            GroupSetting::AutoOffsetReset => Some("latest"),
-            GroupSetting::IsolationLevel => Some(Isolation::ReadUncommitted.name()),
-            _ => None,
-        })
+        let is_pinned = setting == GroupSetting::IsolationLevel && level < FeatureLevel::V0_2;
+        let pinned = is_pinned.then_some(Isolation::ReadUncommitted.name());
+        self.stored(setting).or(pinned)
     }
 
     /// Sets a setting to the value that it has at `level`, so that a later default does not change it.
@@ -166,8 +163,8 @@ impl GroupConfig {
     }
 
     /// The start of a subscription that is created at `now_ms`, in milliseconds since the Unix epoch.
-    pub fn start(&self, now_ms: u64, level: FeatureLevel) -> OffsetQuery {
-        match self.start_position(level) {
+    pub fn start(&self, now_ms: u64) -> OffsetQuery {
+        match self.start_position() {
             StartPosition::Latest => OffsetQuery::Latest,
             StartPosition::Earliest => OffsetQuery::Earliest,
             StartPosition::AgeMs(ms) => OffsetQuery::AtOrAfterMs(now_ms.saturating_sub(ms)),

@@ -447,7 +447,7 @@ impl TopicSettings {
             Setting::RetentionMs => self.retention_ms = domain.read(text),
             Setting::SegmentBytes => self.segment_bytes = domain.read(text),
             Setting::SegmentMs => self.segment_ms = domain.read(text),
-            // Version 0.1.0 could not decode "no limit".
+            // "No limit" is the default, and has no stored form.
             Setting::InlineMaxBytes if domain.read::<i64>(text) < 0 => {
                 self.explicit.remove(setting)
             }

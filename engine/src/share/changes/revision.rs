@@ -198,7 +198,7 @@ impl Revision {
             .get(offset)
             .map(|row| Entry::Row(offset, Row { key: hash, ..row }, state.window.phase(offset)));
         let history = state.parked.history(offset);
-        // In format 1, a row that is only overwritten would keep its place in the queues of its old key.
+        // The row must have left its old key before its copy does.
         if in_window.is_some() {
             state.write_removal(offset);
         }

@@ -497,12 +497,6 @@ impl Redrives {
         cursors.fold(self.state.evicted, |sum, cursor| sum.plus(&cursor.progress))
     }
 
-    /// The failure sequences among `sequences` that were redriven.
-    pub fn find_redriven(&self, mut sequences: Vec<u64>) -> Vec<u64> {
-        sequences.retain(|sequence| self.state.redriven.contains(*sequence));
-        sequences
-    }
-
     /// Whether dead letters are buffered or being read.
     pub fn has_messages(&self) -> bool {
         self.reading.is_some() || self.scans.values().any(|scan| !scan.buffer.is_empty())

@@ -14,7 +14,7 @@ use crate::share::message::{History, Message, truncated};
 use crate::share::source::{Buffers, Copies};
 use crate::share::state::State;
 use crate::share::tables::entry::{
-    Entry, FailedDelivery, Format, KeyHash, ParkedMessage, Reason, listed_key,
+    Entry, FailedDelivery, KeyHash, ParkedMessage, Reason, listed_key,
 };
 use crate::share::{
     ConsumerFailure, ErrorClass, LISTED_ERROR_BYTES_MAX, PausedKey, Settled, ShareContext,
@@ -219,7 +219,6 @@ fn retry(
         // The retry log cannot store such a message, so the next attempt reads its content from the source.
         omit_content(&mut message);
     } else if let Some(row) = state.parked.get(offset).filter(|row| row.reason.has_copy())
-        && state.journal.format == Format::Sets
         && state.message_memory_bytes() < cx.memory_bytes_max / 4
     {
         let row = ParkedMessage {

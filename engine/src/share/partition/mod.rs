@@ -294,7 +294,7 @@ impl SharePartition {
             && !state.exceeds_quota(cx)
             && !state.awaits_quota;
         self.watch.poll(state, source, cx);
-        if has_final_keys && !self.watch.needs_voids(state, source, cx) {
+        if has_final_keys && !self.watch.needs_voids(state, source) {
             retention::expire(state, source, cx);
         }
         admin::redrive(&mut self.redrives, state, cx);

@@ -147,9 +147,6 @@ impl SharePartition {
             ShareAction::DiscardDeadLetters(dead_letters) => ShareResponse::DiscardDeadLetters(
                 discards::discard(&dead_letters, &mut self.redrives, state, cx),
             ),
-            ShareAction::FindRedriven(sequences) => {
-                ShareResponse::FindRedriven(self.redrives.find_redriven(sequences))
-            }
         };
         self.state.end_transition(cx);
         Ok(response)

@@ -14,7 +14,6 @@ use alloc::collections::VecDeque;
 use super::cache::{Lookup, SourceCache};
 use crate::ids::Offset;
 use crate::limits::COPY_BYTES_MAX;
-use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
 use crate::share::state::State;
 use crate::share::tables::entry::{Entry, Origin, Phase, Reason, Row};
@@ -68,12 +67,10 @@ impl SourceWatch {
     }
 
     /// Whether the source has deleted offsets that the group needs, and has yet to say which of them had no message.
-    pub fn needs_voids(&self, state: &State, source: &SourceCache, cx: &ShareContext) -> bool {
+    pub fn needs_voids(&self, state: &State, source: &SourceCache) -> bool {
         let oldest = state.window.unparked().next();
         let needed = oldest.map_or(state.progress.frontier, |(offset, _)| offset);
-        // A broker of an earlier version cannot decode the request.
         needed.max(self.voids_end.0) < source.log_start
-            && cx.image.feature_level() >= FeatureLevel::V0_2
     }
 
     /// Queries the source if that is due, and copies the leased messages that need it.
@@ -83,7 +80,7 @@ impl SourceWatch {
         let is_due = now >= self.next_wake(state).unwrap_or(idle_check);
         let may_repeat =
             !self.is_failing || now.ms_since(self.checked_at) >= cx.settings.read_backoff_ms;
-        let asks_voids = may_repeat && self.needs_voids(state, source, cx);
+        let asks_voids = may_repeat && self.needs_voids(state, source);
         if !self.is_querying
             && (asks_voids || (is_due && cx.subscription.kind == SubscriptionKind::Share))
         {

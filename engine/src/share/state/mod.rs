@@ -16,12 +16,11 @@ use self::losses::Losses;
 use self::outage::Outage;
 use self::shortage::Shortage;
 use crate::disk::DiskLevel;
-use crate::metadata::FeatureLevel;
 use crate::mutations::{Rule, holds};
 use crate::producer::Voids;
 use crate::share::tables::Tables;
 use crate::share::tables::entry::{
-    Chunk, Entry, Format, KeyHash, Lease, Order, ParkedMessage, Progress, Reason,
+    Chunk, Entry, KeyHash, Lease, Order, ParkedMessage, Progress, Reason,
 };
 use crate::share::tables::journal::Journal;
 use crate::share::{Message, ShareContext, ShareEffect, ShareSettings, secret_hash};
@@ -166,9 +165,6 @@ impl State {
     }
 
     pub fn begin_poll(&mut self, cx: &mut ShareContext) {
-        if cx.image.feature_level() >= FeatureLevel::V0_2 {
-            self.journal.format = Format::Sets;
-        }
         self.awaits_quota = false;
         // A redrive has its own limit, and its messages were counted as dead letters.
         let copy_bytes = self.live_bytes() - self.parked.redriven_bytes();

@@ -24,14 +24,8 @@ use crate::share::{
 };
 use crate::time::Monotonic;
 
-/// The first byte of an entry.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Format {
-    /// What version 0.1.0 can read ([`super::format_1`]).
-    #[default]
-    Ranges = 1,
-    Sets = 2,
-}
+/// The first byte of an entry. [`super::format_1`] reads the earlier format.
+pub const FORMAT: u8 = 2;
 
 /// Offsets and counters are at most this large, so that sums of two cannot overflow.
 const NUMBER_MAX: u64 = i64::MAX as u64;
@@ -156,7 +150,7 @@ pub enum Entry {
     /// Removes messages from the window.
     #[n(26)]
     Removed(#[n(0)] Offsets),
-    /// Replaces the history in the copy of a parked message, until it is copied again. Format 1 has no such entry.
+    /// Replaces the history in the copy of a parked message, until it is copied again.
     #[n(27)]
     History(#[n(0)] u64, #[n(1)] History),
 }
@@ -570,7 +564,7 @@ impl Entry {
             (1, body) if RangeEntry::matches(body) => {
                 encoding::decode(body).map(RangeEntry::into_entries)
             }
-            (1 | 2, body) => encoding::decode(body).map(|entry| Some(Vec::from([entry]))),
+            (1 | FORMAT, body) => encoding::decode(body).map(|entry| Some(Vec::from([entry]))),
             (version, _) => {
                 return Err(format!(
                     "unsupported retry log format {version}; upgrade this broker"

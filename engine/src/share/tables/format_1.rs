@@ -1,17 +1,16 @@
-//! Translates between the entries of the window and those of format 1, which has an entry for each range of offsets.
+//! Reads the window's entries in format 1, which has an entry for each range of offsets.
 //!
-//! Version 0.1.0 has written that format, and it is written until an upgrade is finalized. All other entries are equal in both.
+//! Version 0.1.0 has written that format. All other entries are equal in both formats.
 
 use alloc::vec::Vec;
 
-use minicbor::{Decode, Encode};
+use minicbor::Decode;
 
 use super::entry::{Entry, KeyHash, Origin, Phase, Row, SettledSet, SettlementKind};
 use super::offsets::ENTRY_OFFSETS_MAX;
-use super::window::Window;
 use crate::share::{LeaseId, SessionId};
 
-#[derive(Debug, Encode, Decode)]
+#[derive(Debug, Decode)]
 pub enum RangeEntry {
     /// Overwrites the window from this offset.
     #[n(1)]
@@ -35,41 +34,6 @@ impl RangeEntry {
     /// Whether `body` encodes such an entry. The second byte of an enum is its variant.
     pub fn matches(body: &[u8]) -> bool {
         matches!(body.get(1), Some(1 | 2 | 8))
-    }
-
-    /// The entries that have the same effect on `window` as `entry`, or `None` if that is equal in both formats.
-    pub fn split(entry: &Entry, window: &Window) -> Option<Vec<Self>> {
-        let mut entries = Vec::new();
-        let mut set = |offset, value| push(offset, value, &mut entries);
-        match entry {
-            Entry::Admitted(admitted) => admitted
-                .rows()
-                .for_each(|(offset, row)| set(offset, Some((row, Phase::Pending)))),
-            Entry::Leased(lease, offsets) => {
-                for offset in offsets.iter() {
-                    set(
-                        offset,
-                        window.get(offset).map(|row| (row, Phase::Leased(*lease))),
-                    );
-                }
-            }
-            Entry::Row(offset, row, phase) => set(*offset, Some((*row, phase.clone()))),
-            Entry::Removed(offsets) => offsets.iter().for_each(|offset| set(offset, None)),
-            Entry::Settled(sequence, settled) => {
-                for offset in settled.offsets.iter() {
-                    if let Some(row) = settled.leased_row(offset, window) {
-                        set(offset, settled.keeps(row).then_some((row, Phase::Pending)));
-                    }
-                }
-                for (range, sequence) in settled.offsets.ranges().iter().zip(*sequence..) {
-                    let count = (range.end - range.start) as u32;
-                    let range = (settled.lease, None, range.start, count, settled.kind);
-                    entries.push(Self::Settled(sequence, range));
-                }
-            }
-            _ => return None,
-        }
-        Some(entries)
     }
 
     /// The entries that have the same effect, or `None` if the offsets are out of range.
@@ -107,36 +71,5 @@ impl RangeEntry {
                 [Entry::Settled(sequence, settled)].into()
             }
         })
-    }
-}
-
-/// Adds the new value of a row, to the last entry if that can have it. The rows of one call to `split` have the same phase.
-fn push(offset: u64, value: Option<(Row, Phase)>, entries: &mut Vec<RangeEntry>) {
-    let Some((row, phase)) = value else {
-        return entries.push(RangeEntry::Removed(offset, 1));
-    };
-    let Row {
-        key,
-        bytes,
-        timestamp_ms,
-        origin,
-    } = row;
-    if let Some(RangeEntry::Rows(first, last)) = entries.last_mut()
-        && *first + u64::from(last.0) == offset
-        && (last.1, last.2, last.3, last.4) == (KeyHash::UNORDERED, bytes, timestamp_ms, false)
-        && (key, origin) == (KeyHash::UNORDERED, Origin::Source)
-    {
-        last.0 += 1;
-    } else {
-        let rows = (
-            1,
-            key,
-            bytes,
-            timestamp_ms,
-            row.is_parked(),
-            phase,
-            origin == Origin::Delayed,
-        );
-        entries.push(RangeEntry::Rows(offset, rows));
     }
 }

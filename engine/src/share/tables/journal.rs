@@ -9,11 +9,8 @@ use corelog_batch::{
     recompress, record_refs, verify_stored_batch,
 };
 
-use minicbor::Encode;
-
 use super::Tables;
-use super::entry::{Entry, Format};
-use super::format_1::RangeEntry;
+use super::entry::{Entry, FORMAT};
 use crate::encoding;
 use crate::limits::BATCH_BYTES_MAX;
 use crate::share::Message;
@@ -33,8 +30,6 @@ pub struct Journal {
     pub next_offset: u64,
     /// Whether the open batch is to be compressed.
     pub compresses: bool,
-    /// The format of new entries.
-    pub format: Format,
 }
 
 impl Journal {
@@ -43,27 +38,10 @@ impl Journal {
         self.batch.as_ref().map_or(0, BatchBuilder::bytes)
     }
 
-    /// Adds an entry to the open batch, and applies what a replay will read.
+    /// Adds an entry to the open batch, and applies it.
     pub fn write(&mut self, entry: Entry, tables: &mut Tables) {
-        let is_split = self.format == Format::Ranges;
-        let Some(parts) = is_split
-            .then(|| RangeEntry::split(&entry, &tables.window))
-            .flatten()
-        else {
-            return tables.apply(self.push(&entry), entry);
-        };
-        for part in parts {
-            let log_offset = self.push(&part);
-            for entry in part.into_entries().expect("an entry is out of range") {
-                tables.apply(log_offset, entry);
-            }
-        }
-    }
-
-    /// Returns the log offset of the entry.
-    fn push(&mut self, entry: &impl Encode<()>) -> u64 {
-        let mut bytes = encoding::encode(entry, 1);
-        bytes[0] = self.format as u8;
+        let mut bytes = encoding::encode(&entry, 1);
+        bytes[0] = FORMAT;
         let batch = self.batch.get_or_insert_with(|| {
             let options = BatchOptions {
                 batch_bytes_max: usize::MAX,
@@ -73,8 +51,8 @@ impl Journal {
         });
         let result = batch.append(0, None, Some(&bytes), &[]);
         assert!(result.is_ok(), "failed to encode a transition: {result:?}");
+        tables.apply(self.next_offset, entry);
         self.next_offset += 1;
-        self.next_offset - 1
     }
 
     /// Closes the open batch, and returns it with its uncompressed size.

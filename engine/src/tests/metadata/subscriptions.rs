@@ -335,9 +335,7 @@ fn group_settings_override_the_topic_and_are_validated() {
     )
     .unwrap();
     assert_eq!(
-        shop.image
-            .group_config(SHOP, "new")
-            .start(86_460_507, FeatureLevel::V0_2),
+        shop.image.group_config(SHOP, "new").start(86_460_507),
         OffsetQuery::AtOrAfterMs(7)
     );
     assert_eq!(shop.subscribe("new", orders), Err(Rejection::InvalidConfig));
@@ -648,15 +646,12 @@ fn upgrade_changes_the_defaults_only_for_new_share_groups() {
     for group in ["careful", "existing"] {
         shop.subscribe(group, orders).unwrap();
     }
-    let start_of_new = |image: &Image| GroupConfig::default().start(0, image.feature_level());
-    assert_eq!(start_of_new(&shop.image), OffsetQuery::Latest);
 
     let records = start_broker(&shop.image, &start(super::BROKER, 2, 2)).unwrap();
     apply_all(&mut shop.image, &records);
     let level = FeatureLevel::V0_2;
     apply_all(&mut shop.image, &[MetadataRecord::FeatureLevel { level }]);
     shop.assert_consistent();
-    assert_eq!(start_of_new(&shop.image), OffsetQuery::Earliest);
     shop.subscribe("existing", refunds).unwrap();
     shop.subscribe("new", orders).unwrap();
     for (group, topic, isolation) in [

@@ -15,7 +15,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use corelog_batch::{batches, headers};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{FeatureLevel, Image};
 use corelog_engine::operation::Operation;
 use corelog_engine::rejection::{DetailedRejection, GroupKind, Rejection};
 use corelog_engine::request::{
@@ -23,8 +22,8 @@ use corelog_engine::request::{
 };
 use corelog_engine::share::{
     ConsumerFailure, Contract, Correction, DeadLetter, DeadLetterRef, DeadLetterState,
-    DeliveryEncoder, DescribeDeadLetters, DescribeShare, FindRedrivable, FindRedriven, Message,
-    RedriveCandidate, Settled, ShareAction, Stall, SubscriptionKind,
+    DeliveryEncoder, DescribeDeadLetters, DescribeShare, FindRedrivable, Message, RedriveCandidate,
+    Settled, ShareAction, Stall, SubscriptionKind,
 };
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::operations::PagePosition;
@@ -604,25 +603,8 @@ impl DeadLetters<'_> {
         authority: Authority,
     ) -> Result<Vec<DeadLetterState>, Rejection> {
         consume_budget().await;
-        if self.service.shard.image(Image::feature_level) >= FeatureLevel::V0_2 {
-            return self
-                .ask(log, DescribeDeadLetters(dead_letters), authority)
-                .await;
-        }
-        // Until the upgrade is finalized, the leader may run 0.1.0.
-        let sequences = Vec::from_iter(dead_letters.iter().map(|letter| letter.sequence));
-        let redriven = BTreeSet::from_iter(
-            self.ask(log, FindRedriven(sequences.clone()), authority)
-                .await?,
-        );
-        let state = |sequence| {
-            if redriven.contains(&sequence) {
-                DeadLetterState::Redriven
-            } else {
-                DeadLetterState::Waiting
-            }
-        };
-        Ok(sequences.into_iter().map(state).collect())
+        self.ask(log, DescribeDeadLetters(dead_letters), authority)
+            .await
     }
 
     async fn ask<O: Operation<Action = ShareAction>>(

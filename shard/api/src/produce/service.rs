@@ -28,8 +28,8 @@ use corelog_engine::batch_validation::{
 use corelog_engine::ids::{PartitionId, PartitionIndex, Producer, TopicId};
 use corelog_engine::intake::{LARGE_PUBLISH_BYTES, is_group_full};
 use corelog_engine::log::VerifiedBatch;
+use corelog_engine::metadata::Image;
 use corelog_engine::metadata::slots::{KeyCheck, KeyRouting};
-use corelog_engine::metadata::{FeatureLevel, Image};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{GroupResult, Publish, Published, Request};
 use corelog_engine::share::Contract;
@@ -678,20 +678,14 @@ impl Publisher<'_> {
 
     /// The limits of a topic that the principal may write to. A denial is not recorded.
     pub fn payload_limits(self, topic: &str) -> Option<PayloadLimits> {
-        // While a broker of 0.1.0 may lead the catalog, a topic that holds references may still lack its setting.
-        let is_mixed = self.service.shard.image(|image| {
-            image.feature_level() < FeatureLevel::V0_2 && image.next_feature_level().is_none()
-        });
         let has_store = self.service.shard.settings().store.is_some();
         self.service.catalog(|catalog| {
             let topic = catalog.unaudited().topic_for(TopicAccess::Write, topic);
             let settings = &topic.ok()?.settings;
             let batch_bytes_max = settings.max_message_bytes as usize;
-            let inline_bytes_max = settings.inline_bytes_max();
-            let inline_bytes_max = inline_bytes_max.or(is_mixed.then_some(batch_bytes_max));
             Some(PayloadLimits {
                 batch_bytes_max,
-                inline_bytes_max: inline_bytes_max.filter(|_| has_store),
+                inline_bytes_max: settings.inline_bytes_max().filter(|_| has_store),
             })
         })
     }

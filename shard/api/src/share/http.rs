@@ -36,7 +36,6 @@ use futures_lite::future::or;
 use serde::de::DeserializeOwned;
 
 use super::service::fetch::ShareFetchParameters;
-use super::service::subscriptions::Start;
 use crate::fetch::http::all_partitions;
 use crate::fetch::http::decoder::{BatchDecoder, Decoded};
 use crate::fetch::http::read_one;
@@ -80,11 +79,10 @@ pub(crate) async fn fetch_leased(
             )));
         }
     }
-    let from = match request.from {
-        Some(FetchFrom::Earliest) => Start::At(OffsetQuery::Earliest),
-        Some(FetchFrom::Latest) => Start::At(OffsetQuery::Latest),
-        None => Start::ConfiguredOrEarliest,
-    };
+    let from = request.from.map(|from| match from {
+        FetchFrom::Earliest => OffsetQuery::Earliest,
+        FetchFrom::Latest => OffsetQuery::Latest,
+    });
     let mut sources = BTreeMap::new();
     let mut retry_topics = BTreeMap::new();
     for name in &request.topics {
@@ -330,7 +328,7 @@ pub(crate) async fn renew_leases(
             request.lease_ms,
             request.age_ms_max,
         )
-        .await?;
+        .await;
     let mut names = BTreeMap::<TopicId, Option<Arc<str>>>::new();
     let mut partitions = Vec::with_capacity(logs.len());
     for (log, result) in logs.iter().zip(results) {

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{FeatureLevel, Image};
+use corelog_engine::metadata::Image;
 use corelog_engine::operation::Operation;
 use corelog_engine::rejection::{DetailedRejection, GroupKind, Rejection};
 use corelog_engine::request::{Request, Response};
@@ -60,10 +60,7 @@ impl ShareGroups<'_> {
         log: PartitionId,
         operation: O,
     ) -> impl Future<Output = Result<O::Response, Rejection>> + use<O> {
-        let mut action = operation.into_action();
-        if let ShareAction::Settle(settlements) = &mut action {
-            self.downgrade_deferrals(settlements);
-        }
+        let action = operation.into_action();
         let sent = self
             .service
             .authorize_share_action(log.topic, &action)
@@ -122,24 +119,6 @@ impl ShareGroups<'_> {
             }
             O::response(response?).ok_or(Rejection::NotLeader)
         }
-    }
-
-    /// Brokers of 0.1.0 cannot decode a deferral. Until the upgrade is finalized, it is a nack with the same delay.
-    fn downgrade_deferrals(self, settlements: &mut [Settlement]) {
-        for settlement in settlements {
-            if let Outcome::Defer(delay_ms) = settlement.outcome
-                && self.service.shard.image(Image::feature_level) < FeatureLevel::V0_2
-            {
-                settlement.outcome = Outcome::Nack(Failure::deferral(delay_ms));
-            }
-        }
-    }
-
-    /// Refuses an operation that brokers of 0.1.0 cannot decode, until the upgrade is finalized.
-    fn require_upgrade(self) -> Result<(), DetailedRejection> {
-        let shard = &self.service.shard;
-        let level = shard.image(|image| image.require_feature_level(FeatureLevel::V0_2));
-        level.map_err(|error| DetailedRejection::new(Rejection::InvalidRequest, error.to_string()))
     }
 
     /// The retry logs from which the principal may lease messages of a share group. Fails if there are none.

@@ -1,7 +1,6 @@
 //! Waits until the cores of this broker, or of the others, have applied a change of the metadata.
 
 use corelog_control::AppliedIndex;
-use corelog_engine::metadata::FeatureLevel;
 use corelog_net::peer::controller::ControllerMessage;
 use corelog_runtime::channel::reply;
 use futures_util::future::join_all;
@@ -48,11 +47,7 @@ impl Support {
     /// Waits until the other brokers have applied the entry, because the client's next request may depend on one of them.
     /// The change is committed, so a broker that does not respond in time is no reason to fail.
     pub(super) async fn wait_for_peers(&self, index: AppliedIndex) {
-        let mut peers = self.running_peers();
-        self.control.read(|image| {
-            let level = |peer| image.broker(peer).map(|broker| broker.feature_levels.max);
-            peers.retain(|peer| level(*peer) >= Some(FeatureLevel::V0_2_USERS));
-        });
+        let peers = self.running_peers();
         let message = ControllerMessage::AwaitApplied(index.0);
         let ask = |peer| send_to_broker(self.control.clone(), peer, message.clone());
         join_all(peers.into_iter().map(ask)).await;

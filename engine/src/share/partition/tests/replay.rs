@@ -63,7 +63,7 @@ struct Workload {
 impl Workload {
     fn new(seed: u64) -> Self {
         let mut rng = Rng::new(seed);
-        let mut world = World::before_upgrade(if rng.one_in(2) {
+        let mut world = World::new(if rng.one_in(2) {
             Contract::PauseKey
         } else {
             rng.pick(&CONTRACTS)
@@ -91,9 +91,6 @@ impl Workload {
         world.request.bytes_max = rng.pick(&[150, 1 << 20]);
         world.policy.waits_at_gap = rng.one_in(2);
         world.policy.outage_ms_max = rng.pick(&[0, 5_000]);
-        if rng.one_in(2) {
-            world.finalize_upgrade();
-        }
         world.fail_over();
         Self {
             world,
@@ -145,7 +142,6 @@ impl Workload {
             62 => world.is_congested = rng.one_in(4),
             63 => world.run(),
             68 => _ = world.handle(ShareAction::RetryNow(None, Offset::ZERO)),
-            66 if rng.one_in(4) => world.finalize_upgrade(),
             67 => world.policy.backoff_ms = rng.pick(&[100, 1_000]),
             65 if self.changes_contract => {
                 world.set_contract(rng.pick(&CONTRACTS));
@@ -440,26 +436,6 @@ fn corrupt_entries_with_valid_checksums_do_not_panic() {
             .handle(ShareAction::ListPaused(Offset::ZERO, 100))
             .unwrap();
         world.handle(ShareAction::ResetShare(Offset(20))).unwrap();
-    }
-}
-
-#[test]
-fn nothing_of_format_2_is_written_before_the_upgrade_is_finalized() {
-    let mut world = World::before_upgrade(Contract::PauseKey);
-    world.settings.snapshot_bytes = 1;
-    world.publish("aab..");
-    for outcome in [release(), release(), Outcome::Ack] {
-        world.drain(outcome);
-        world.sleep(3_000);
-    }
-    for (_, batch) in &world.log.batches {
-        // The variants of format 1 end at 21.
-        let is_old = |_, bytes: &[u8]| {
-            (bytes[0] == 1 && bytes[2] <= 21)
-                .then_some(())
-                .ok_or(format!("{bytes:?}"))
-        };
-        read_records(batch, |_| true, is_old).unwrap();
     }
 }
 

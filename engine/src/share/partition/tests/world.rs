@@ -10,7 +10,7 @@ use super::*;
 use crate::controller::{TopicChange, TopicDefaults, change_topic, start_broker};
 use crate::ids::PartitionIndex;
 use crate::invariants::CheckSchedule;
-use crate::metadata::{FeatureLevel, Image, MetadataRecord};
+use crate::metadata::{Image, MetadataRecord};
 use crate::partition::operation::{
     Fetch, FetchRejection, Fetched, FetchedPartition, PartitionDescription,
 };
@@ -154,21 +154,8 @@ pub struct World {
 
 impl World {
     pub fn new(contract: Contract) -> Self {
-        let mut world = Self::before_upgrade(contract);
-        world.finalize_upgrade();
-        world
-    }
-
-    pub fn finalize_upgrade(&mut self) {
-        let level = FeatureLevel::V0_2;
-        apply_all(&mut self.image, &[MetadataRecord::FeatureLevel { level }]);
-    }
-
-    /// A world at the feature level of version 0.1.0.
-    pub fn before_upgrade(contract: Contract) -> Self {
         let mut image = Image::new();
-        let mut records = start_broker(&image, &start(BROKER, 1, 1)).unwrap();
-        records.retain(|record| !matches!(record, MetadataRecord::FeatureLevel { .. }));
+        let records = start_broker(&image, &start(BROKER, 1, 1)).unwrap();
         apply_all(&mut image, &records);
         let mut ids = sequential_ids();
         create(&mut image, &request("orders", 1), &mut ids);

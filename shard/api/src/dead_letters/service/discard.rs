@@ -1,6 +1,5 @@
 //! Gives up open dead letters, so that retention no longer waits for them.
 
-use corelog_engine::metadata::FeatureLevel;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::share::{DeadLetter, DeadLetterState, DiscardDeadLetters};
 use corelog_engine::tenant::GroupAccess;
@@ -18,7 +17,7 @@ impl DeadLetters<'_> {
     /// Discards or counts the open dead letters that `request` selects.
     ///
     /// # Errors
-    /// [`Rejection::InvalidRequest`] before an upgrade is finalized, and [`Rejection::CoordinatorUnavailable`] if the state of a
+    /// [`Rejection::CoordinatorUnavailable`] if the state of a
     /// dead letter is unknown. Those of earlier pages stay discarded.
     pub async fn discard(
         self,
@@ -27,8 +26,6 @@ impl DeadLetters<'_> {
     ) -> Result<Discarded, DetailedRejection> {
         self.service.require_group(GroupAccess::Read, group)?;
         let shard = &self.service.shard;
-        let level = shard.image(|image| image.require_feature_level(FeatureLevel::V0_2));
-        level.map_err(|error| invalid(error.to_string()))?;
         let scope = self
             .scope(group, &request.selection, request.start.is_none())
             .await?

@@ -27,7 +27,7 @@ impl ShareGroups<'_> {
     /// Makes the retries due that are in all of `topic`, `partition` and `key`, as far as those are given. Returns their number.
     ///
     /// # Errors
-    /// [`Rejection::InvalidRequest`] before an upgrade is finalized, or if `key` cannot be retried. If a partition is unavailable,
+    /// [`Rejection::InvalidRequest`] if `key` cannot be retried. If a partition is unavailable,
     /// the retries of the others are still due.
     pub async fn retry_now(
         self,
@@ -37,7 +37,6 @@ impl ShareGroups<'_> {
         key: Option<&[u8]>,
     ) -> Result<u64, DetailedRejection> {
         self.service.require_group(GroupAccess::Read, group)?;
-        self.require_upgrade()?;
         let mut logs = self.selected_logs(group, topic, partition).await?;
         if key.is_some() {
             let is_ordered = |log: &RetryLog| {

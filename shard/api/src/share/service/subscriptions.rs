@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use corelog_engine::controller::{self, SubscriptionRequest, TopicDefaults};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{FeatureLevel, Image, OffsetQuery, Topic};
+use corelog_engine::metadata::{Image, OffsetQuery, Topic};
 use corelog_engine::operation::ToLeader;
 use corelog_engine::partition::query::PauseExpiry;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
@@ -49,23 +49,6 @@ pub struct RetryLog {
     pub kind: SubscriptionKind,
 }
 
-/// Where a new subscription starts.
-#[derive(Clone, Copy, Debug)]
-pub enum Start {
-    /// At the position that the client has chosen.
-    At(OffsetQuery),
-    /// At the group's `share.auto.offset.reset`.
-    Configured,
-    /// The same, except that the default is the earliest message at every feature level, as it is over HTTP.
-    ConfiguredOrEarliest,
-}
-
-impl From<Option<OffsetQuery>> for Start {
-    fn from(chosen: Option<OffsetQuery>) -> Self {
-        chosen.map_or(Self::Configured, Self::At)
-    }
-}
-
 /// The subscriptions of groups to topics, and the ids of their retry logs.
 #[derive(Clone, Copy)]
 pub struct Subscriptions<'a> {
@@ -86,12 +69,12 @@ impl Subscriptions<'_> {
         group: &str,
         source: TopicId,
         kind: SubscriptionKind,
-        from: impl Into<Start>,
+        from: Option<OffsetQuery>,
     ) -> Result<TopicId, DetailedRejection> {
         match self.find(group, source, kind)? {
             Some(retry_topic) => Ok(retry_topic),
             // Boxed to keep the future of each fetch small.
-            None => Box::pin(self.create(group, source, kind, from.into(), &BTreeMap::new())).await,
+            None => Box::pin(self.create(group, source, kind, from, &BTreeMap::new())).await,
         }
     }
 
@@ -105,10 +88,7 @@ impl Subscriptions<'_> {
         let kind = SubscriptionKind::Share;
         match self.find(group, source, kind)? {
             Some(retry_topic) => Ok(retry_topic),
-            None => {
-                self.create(group, source, kind, Start::Configured, offsets)
-                    .await
-            }
+            None => self.create(group, source, kind, None, offsets).await,
         }
     }
 
@@ -130,7 +110,7 @@ impl Subscriptions<'_> {
         group: &str,
         source: TopicId,
         kind: SubscriptionKind,
-        from: Start,
+        from: Option<OffsetQuery>,
         explicit: &BTreeMap<PartitionIndex, Offset>,
     ) -> Result<TopicId, DetailedRejection> {
         let cluster = self.service.with_routing(Routing::Cluster);
@@ -145,15 +125,9 @@ impl Subscriptions<'_> {
             checked.map_err(|error| error.for_group(group))?;
         }
         let now_ms = self.service.shard.now().wall.0;
-        let configured = |level| {
-            let settings = self.service.group_settings();
-            settings.with_config(group, |config| config.start(now_ms, level))
-        };
-        let from = match from {
-            Start::At(chosen) => chosen,
-            Start::Configured => configured(self.service.shard.image(Image::feature_level)),
-            Start::ConfiguredOrEarliest => configured(FeatureLevel::V0_2),
-        };
+        let settings = self.service.group_settings();
+        let from =
+            from.unwrap_or_else(|| settings.with_config(group, |config| config.start(now_ms)));
         let mut start_offsets = match kind {
             SubscriptionKind::Share => cluster.subscriptions().start_offsets(source, from).await?,
             SubscriptionKind::Shadow | SubscriptionKind::Consumer => Vec::new(),

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use corelog_engine::group::{HTTP_WORKER_PREFIX, MemberHeartbeat};
 use corelog_engine::ids::{PartitionId, PartitionIndex};
-use corelog_engine::metadata::{FeatureLevel, GroupType, Image};
-use corelog_engine::rejection::{DetailedRejection, Rejection};
+use corelog_engine::metadata::GroupType;
+use corelog_engine::rejection::Rejection;
 use corelog_engine::share::{DescribeShare, Renew, Renewal, Renewed, SessionId, ShareStatus};
 use corelog_runtime::{spawn_local, timeout};
 
@@ -56,9 +56,8 @@ impl ShareGroups<'_> {
     ) {
         let shard = &self.service.shard;
         let worker = (self.service.principal().tenant_id, group, worker_id);
-        // A coordinator of 0.1.0 would refuse to delete a group with such a member. A heartbeat would revive a deleted group.
+        // A heartbeat would revive a deleted group.
         if !shard.worker_heartbeats.take(worker, shard.now().monotonic)
-            || shard.image(Image::feature_level) < FeatureLevel::V0_2
             || self.service.subscriptions().of_group(group).is_empty()
         {
             return;
@@ -79,17 +78,13 @@ impl ShareGroups<'_> {
     }
 
     /// Extends the leases that the principal has taken with `worker_id`, and returns the result of each log.
-    ///
-    /// # Errors
-    /// [`Rejection::InvalidRequest`] before an upgrade is finalized.
     pub async fn renew_leases(
         self,
         logs: &[RetryLog],
         worker_id: &str,
         lease_ms: u32,
         age_ms_max: u64,
-    ) -> Result<Vec<Result<Renewed, Rejection>>, DetailedRejection> {
-        self.require_upgrade()?;
+    ) -> Vec<Result<Renewed, Rejection>> {
         let renewal = Renewal {
             session: self.worker_session(worker_id),
             lease_ms,
@@ -100,7 +95,7 @@ impl ShareGroups<'_> {
             let sent = self.call(log.log, Renew(renewal));
             within(Duration::from_millis(RETRY_TIMEOUT_MS), sent)
         });
-        Ok(results.await)
+        results.await
     }
 
     /// Those of `groups` that are known to have a running worker. An HTTP fetch reaches all partitions of its topics, so only

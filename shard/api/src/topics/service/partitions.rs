@@ -2,7 +2,6 @@
 
 use corelog_engine::catalog::{TopicRef, resolve_partition};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{FeatureLevel, Image};
 use corelog_engine::operation::{DescribePartition, PartitionOperation, ToLeader};
 use corelog_engine::partition::hold::Obstacle;
 use corelog_engine::partition::query::{DescribeObstacle, FindVoids};
@@ -159,12 +158,8 @@ impl Partitions<'_> {
         self.call_each(operations).await
     }
 
-    /// For each partition, the offsets without a message below the given one. None are known if its leader is unavailable, or
-    /// until the upgrade from version 0.1.0 is finalized.
+    /// For each partition, the offsets without a message below the given one. None are known if its leader is unavailable.
     pub async fn voids(self, ends: &[(PartitionId, Offset)]) -> Vec<Option<Voids>> {
-        if self.service.shard.image(Image::feature_level) < FeatureLevel::V0_2 {
-            return vec![None; ends.len()];
-        }
         let queries = ends
             .iter()
             .map(|&(id, end)| Ok(ToLeader(id, FindVoids(end))));

@@ -1,4 +1,4 @@
-//! Follows "Upgrade" in docs/operations.md with three zones of 0.1.0. Its clients keep running until the end.
+//! Follows "Upgrade" in docs/operations.md with three zones of 0.2.0. Its clients keep running until the end.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -216,8 +216,8 @@ impl Workload {
 }
 
 #[test]
-#[ignore = "requires the first release"]
-fn cluster_of_the_first_release_is_upgraded_under_load() {
+#[ignore = "requires the previous release"]
+fn cluster_of_the_previous_release_is_upgraded_under_load() {
     let [objects, logs] = ["objects", "logs"].map(|name| Scratch::new(name).unwrap());
     let mut zones = start_zones(objects.path());
     let mut workload = Workload::start(&zones, logs.path());
@@ -241,7 +241,7 @@ fn cluster_of_the_first_release_is_upgraded_under_load() {
         if program == &old {
             assert!(!finalize(&zones));
         }
-        assert_eq!(level(&zones), FeatureLevel::INITIAL.0);
+        assert_eq!(level(&zones), FeatureLevel::V0_2_USERS.0);
     }
     wait::until("the upgrade is finalized", || finalize(&zones));
     wait::for_state(

@@ -1,4 +1,4 @@
-//! Upgrades from the real 0.1.0, which `tests/install DIRECTORY first-release` builds.
+//! Upgrades from the real 0.2.0, which `tests/install DIRECTORY previous-release` builds.
 
 mod upgrade;
 mod workers;
@@ -14,7 +14,7 @@ use corelog_harness::broker::{Broker, binary};
 /// - `examples/` has its Rust examples, compiled with the client of the current commit.
 /// - `clients/bin/` has the launchers of its other examples.
 pub fn file(name: &str) -> PathBuf {
-    Path::new(&std::env::var_os("CORELOG_FIRST_RELEASE").unwrap()).join(name)
+    Path::new(&std::env::var_os("CORELOG_PREVIOUS_RELEASE").unwrap()).join(name)
 }
 
 /// Restarts a broker with the version under test.

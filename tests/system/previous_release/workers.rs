@@ -1,4 +1,4 @@
-//! HTTP workers that use only the requests of 0.1.0, and the check of what they have received.
+//! HTTP workers that use only the requests of 0.2.0, and the check of what they have received.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, Weak};
