@@ -40,7 +40,7 @@ def url() -> Iterator[str]:
 @pytest.fixture
 def topic() -> str:
     name = uuid.uuid4().hex
-    corelog(f"topic create {name} -c corelog.order=key -c corelog.retry.backoff.ms=10")
+    corelog(f"topic create {name} -c corelog.retry.backoff.ms=10")
     return name
 
 

@@ -261,7 +261,12 @@ fn follow_page(language: &'static str) {
 
 /// Checks the worker that a page offers as the alternative to its handler.
 fn run_worker(language: &'static str) {
+    const SHARE_CONSUMER: &str = "## Use a share consumer";
     let guide = Guide::start(language);
+    let page = read_page(language);
+    if page.contains(SHARE_CONSUMER) {
+        guide.shell(readme::examples(&page, SHARE_CONSUMER)[0]);
+    }
     run(&mut guide.example("publish"));
     guide.check_bookings(&mut guide.start_example("worker"), "ledger");
 }

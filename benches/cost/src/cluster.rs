@@ -237,6 +237,7 @@ impl Cluster {
             source: source.topic,
             kind: SubscriptionKind::Share,
             start_offsets: Vec::new(),
+            default_order: Default::default(),
         };
         let defaults = TopicDefaults::default();
         let records = subscribe(&self.image, &request, &defaults, &mut self.new_ids());

@@ -210,7 +210,7 @@ rejections! {
     /// The partition has no state for the producer id.
     UnknownProducer, 59, 409, "unknown_producer_id", Never, "the producer id is unknown; request a new producer id";
     /// The group has members.
-    NonEmptyGroup, 68, 409, "non_empty_group", Never, "the group has members, leased messages or an HTTP worker that is fetching; stop its consumers and workers first";
+    NonEmptyGroup, 68, 409, "non_empty_group", Never, "the group has members, leased messages or an HTTP worker that is fetching; stop its consumers and workers first, and wait until `corelog group describe` lists none, which takes 45 s for an HTTP worker";
     /// No such group.
     GroupIdNotFound, 69, 404, "group_id_not_found", Never, "no such group";
     /// No such fetch session.
@@ -357,6 +357,8 @@ rejections! {
     TopicChanged, 42, 412, "topic_changed", AfterRefresh, "the topic was modified after it was read; read it again and retry";
     /// An HTTP publish to an ordered topic has a failed message that this one must follow. Nothing was appended.
     EarlierMessageFailed, 45, 409, "earlier_message_failed", Never, "the topic is ordered, and an earlier message of the request with this key or partition has failed; publish this one again after that one";
+    /// The deletion of the topic would lose dead letters that a group can still redrive.
+    TopicHasDeadLetters, 44, 409, "topic_has_dead_letters", Never, "the topic has dead letters that a group can still redrive; redrive or discard them first";
 }
 
 impl Rejection {

@@ -34,6 +34,7 @@ mod frame;
 pub mod identity_file;
 pub mod image;
 mod key_history;
+pub mod order;
 pub mod placement;
 mod producers;
 pub mod quorum;

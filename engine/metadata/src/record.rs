@@ -24,7 +24,9 @@ use super::{
     STRING_BYTES_MAX, TEST_LEVEL_TOPIC, TopicTag,
 };
 use crate::image::RebalanceState;
-use crate::share::{Redrive, RedriveId, RedriveState, Subscription, TOPIC_SUBSCRIPTIONS_MAX};
+use crate::share::{
+    DefaultOrder, Redrive, RedriveId, RedriveState, Subscription, TOPIC_SUBSCRIPTIONS_MAX,
+};
 use crate::slot_map::SlotMap;
 use crate::tenant::{Author, RegistryChange};
 
@@ -283,6 +285,9 @@ pub enum MetadataRecord {
     /// Adds or changes a redrive of the subscription that owns this retry topic.
     #[n(73)]
     RedriveChanged(#[n(0)] TopicId, #[n(1)] RedriveChange),
+    /// Decides the default order of the subscription that owns this retry topic, if that is undecided.
+    #[n(74)]
+    DefaultOrderDecided(#[n(0)] TopicId, #[n(1)] DefaultOrder),
     /// Changes the remote tier of a partition.
     #[n(80)]
     RemoteLogChanged {
@@ -714,12 +719,16 @@ impl MetadataRecord {
             Self::TopicChanged { settings, .. } => settings.min_feature_level(),
             Self::SlotsMoved(moved) => moved.settings.min_feature_level(),
             Self::RegistryChanged { change, .. } => change.min_feature_level(),
-            Self::GroupConfigChanged(change)
-                if (change.values.iter())
-                    .any(|(name, _)| name == crate::GroupSetting::RetentionWait.name()) =>
+            Self::GroupConfigChanged(change) => (change.values.iter())
+                .filter_map(|(name, _)| crate::GroupSetting::named(name))
+                .map(crate::GroupSetting::min_feature_level)
+                .fold(FeatureLevel::INITIAL, FeatureLevel::max),
+            Self::SubscriptionCreated(created)
+                if !created.subscription.default_order.is_unordered() =>
             {
-                FeatureLevel::V0_2
+                FeatureLevel::V0_3
             }
+            Self::DefaultOrderDecided(..) => FeatureLevel::V0_3,
             _ => FeatureLevel::INITIAL,
         }
     }

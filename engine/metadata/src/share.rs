@@ -12,6 +12,7 @@ use minicbor::{Decode, Encode};
 
 use crate::{Isolation, STRING_BYTES_MAX};
 
+pub use crate::order::{DefaultOrder, GroupOrder, OrderSource};
 pub use crate::settings::Contract;
 
 /// Maximum subscriptions to one topic.
@@ -36,6 +37,8 @@ pub struct RetryPolicy {
     pub contract: Contract,
     /// Whether a dead letter blocks its key or partition until a redrive or a skip. Never set without an ordered contract.
     pub pauses_after_last_attempt: bool,
+    /// Whether a message that its producer has delayed holds back its successors. Otherwise it joins its key once it is due.
+    pub delay_holds_key: bool,
     /// Whether an ordered group waits for an operator when retention has deleted messages that it had not received.
     pub waits_at_gap: bool,
     /// How long the group backs off while nearly all messages fail, before attempts count again. Zero turns this off.
@@ -92,6 +95,9 @@ pub struct Subscription {
     /// The latest topics that have received its dead letters before the group's setting changed, oldest first.
     #[n(6)]
     pub former_dead_letter_topics: Option<Vec<TopicId>>,
+    /// The order while neither the group nor the topic sets one.
+    #[cbor(n(7), default, skip_if = "DefaultOrder::is_unordered")]
+    pub default_order: DefaultOrder,
 }
 
 /// Omits the secret.

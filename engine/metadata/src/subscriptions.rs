@@ -7,9 +7,7 @@
 //! 1. A retry topic's source exists and is not internal. Both have the same tenant, partition count,
 //!    durability and `min.insync.replicas`.
 //! 2. A group has at most one subscription to a topic, and none to its configured dead-letter topic.
-//! 3. After a cutover, the order that a topic's contract guarantees does not change while it has subscriptions. Their
-//!    retry logs rely on each other's order, and would not change it at the same time.
-//! 4. The number of subscriptions and of configured groups is limited for each tenant.
+//! 3. The number of subscriptions and of configured groups is limited for each tenant.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -23,7 +21,7 @@ use super::topic_name::{dead_letter_names, retry_topic_name};
 use super::{GroupConfig, GroupConfigChange, Image, STRING_BYTES_MAX, Topic, TopicSettings};
 use crate::image::SubscriptionIndex;
 use crate::settings::OnGap;
-use crate::share::{RetryPolicy, Subscription, SubscriptionKind};
+use crate::share::{OrderSource, RetryPolicy, Subscription, SubscriptionKind};
 use crate::tenant::Quota;
 
 pub use crate::share::TOPIC_SUBSCRIPTIONS_MAX;
@@ -127,10 +125,7 @@ impl Image {
 
     /// The effective settings of the subscription that owns a retry topic.
     pub fn retry_policy(&self, retry_topic: TopicId) -> Option<RetryPolicy> {
-        let subscription = self.subscription(retry_topic)?;
-        let source = self.topic(subscription.source)?;
-        let tenant = self.registry.tenant_named(&source.tenant)?;
-        let config = self.group_config(tenant.id, &subscription.group);
+        let (_, source, config) = self.subscription_settings(retry_topic)?;
         self.retry_policy_under(retry_topic, &source.settings, config)
     }
 
@@ -143,12 +138,14 @@ impl Image {
     ) -> Option<RetryPolicy> {
         let subscription = self.subscription(retry_topic)?;
         let source = self.topic(subscription.source)?;
+        let order = subscription.order(topic, config);
         let attempts_max = config
             .retry_max_attempts()
             .or(config.delivery_count_limit());
         Some(RetryPolicy {
-            contract: topic.contract(),
-            pauses_after_last_attempt: topic.pauses_after_last_attempt(),
+            contract: order.contract,
+            pauses_after_last_attempt: order.pauses_after_last_attempt,
+            delay_holds_key: order.source != OrderSource::Default,
             waits_at_gap: topic.on_gap() == OnGap::Wait,
             outage_ms_max: config.outage_max_ms().unwrap_or(topic.outage_max_ms()),
             is_paused: config.is_paused(),
@@ -254,21 +251,12 @@ impl Image {
         settings: &TopicSettings,
         added: usize,
     ) -> Result<(), DetailedRejection> {
-        let old = source.settings.contract();
-        let new = settings.contract();
         let count = self.retry_topics_on(source.id).count();
-        let changes_order = old != new && (old.is_ordered() || new.is_ordered());
-        let has_cutover = source.slot_map.as_ref().is_some_and(|map| map.epoch() > 0);
-        if count > 0 && changes_order && has_cutover {
-            let detail = format!(
-                "cannot change corelog.order of topic {} from {} to {} while {count} group(s) have \
-                 delivery state for it, because its keys have moved in a cutover; let them finish, \
-                 delete them with `corelog group delete`, and retry",
-                source.name,
-                old.name(),
-                new.name()
-            );
-            return Err(DetailedRejection::new(Rejection::InvalidConfig, detail));
+        for retry_topic in self.retry_topics_on(source.id) {
+            if let Some((subscription, _, config)) = self.subscription_settings(retry_topic.id) {
+                let order = |settings| subscription.order(settings, config);
+                source.check_order_change(order(&source.settings), order(settings))?;
+            }
         }
         if settings.is_compacted() && !source.settings.is_compacted() {
             let mut policies = self
@@ -334,6 +322,12 @@ impl Image {
             && topic.settings.is_compacted()
         {
             return Err(compacted_dead_letters(topic));
+        }
+        for retry_topic in self.retry_topics_of(&tenant.name, &change.group) {
+            if let Some((subscription, source, _)) = self.subscription_settings(retry_topic.id) {
+                let order = |config| subscription.order(&source.settings, config);
+                source.check_order_change(order(current), order(&config))?;
+            }
         }
         if current.values().is_empty() && !config.values().is_empty() {
             let count = self.group_configs.get(&tenant.id).map_or(0, BTreeMap::len);

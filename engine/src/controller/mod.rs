@@ -99,7 +99,8 @@ pub use status::ControllerStatus;
 pub use stored_keys::{KeySample, StoredKeys};
 pub use subscriptions::{
     SubscriptionRequest, add_redrive, change_group_config, create_dead_letter_topic,
-    find_subscription, remove_group, set_redrive_state, subscribe, unsubscribe,
+    decide_default_order, find_subscription, remove_group, set_redrive_state, subscribe,
+    unsubscribe,
 };
 pub use tenants::{change_registry, ensure_initial_operator, reset_initial_operator};
 pub use topic_changes::{MirroredPartitions, TopicChange, change_topic};

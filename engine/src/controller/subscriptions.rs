@@ -12,12 +12,15 @@ use super::topics::{ShortDisks, TopicDefaults, TopicRequest, find_topic, plan_to
 use crate::ids::{Offset, RandomId, TenantId, TopicId};
 use crate::limits::BATCH_BYTES_MAX;
 use crate::metadata::retention::DEAD_LETTER_RETENTION_MS;
+use crate::metadata::settings::is_reset_if_omitted;
 use crate::metadata::{
     FeatureLevel, GroupConfigChange, Image, MetadataRecord, RedriveChange, Setting,
     SubscriptionCreated, Topic,
 };
 use crate::rejection::{DetailedRejection, GroupKind, Rejection};
-use crate::share::{Redrive, RedriveId, RedriveState, Subscription, SubscriptionKind};
+use crate::share::{
+    DefaultOrder, Redrive, RedriveId, RedriveState, Subscription, SubscriptionKind,
+};
 
 /// Maximum partitions of a default dead-letter topic.
 const DEAD_LETTER_PARTITIONS_MAX: u32 = 8;
@@ -35,6 +38,8 @@ pub struct SubscriptionRequest {
     pub kind: SubscriptionKind,
     /// The first offset of each partition. Missing partitions start at zero.
     pub start_offsets: Vec<Offset>,
+    /// The order that the client expects. It applies only if the group has no default yet.
+    pub default_order: DefaultOrder,
 }
 
 /// Returns the retry topic of an existing subscription, or `None` if one can be created. Workers of
@@ -113,6 +118,12 @@ pub fn subscribe(
     if request.kind == SubscriptionKind::Shadow {
         new.check_disk_space(&partitions)?;
     }
+    let default_order = match request.kind {
+        SubscriptionKind::Consumer => DefaultOrder::Unordered,
+        SubscriptionKind::Share | SubscriptionKind::Shadow => {
+            image.default_order(&source.tenant, &request.group, request.default_order)
+        }
+    };
     let secret = u128::from_le_bytes(random_id());
     Ok(vec![MetadataRecord::SubscriptionCreated(Box::new(
         SubscriptionCreated {
@@ -126,10 +137,29 @@ pub fn subscribe(
                 secret: (secret as u64, (secret >> 64) as u64),
                 redrives: Vec::new(),
                 former_dead_letter_topics: None,
+                default_order,
             },
             partitions,
         },
     ))])
+}
+
+/// Plans the default order of a group's undecided subscriptions, once a client that expects `wanted` fetches.
+pub fn decide_default_order(
+    image: &Image,
+    tenant: &str,
+    group: &str,
+    wanted: DefaultOrder,
+) -> Vec<MetadataRecord> {
+    let order = image.default_order(tenant, group, wanted);
+    let is_undecided = |retry_topic: &&Topic| {
+        let subscription = retry_topic.subscription.as_ref();
+        subscription.is_some_and(|found| found.default_order == DefaultOrder::Undecided)
+    };
+    let undecided = image.retry_topics_of(tenant, group).filter(is_undecided);
+    undecided
+        .map(|retry_topic| MetadataRecord::DefaultOrderDecided(retry_topic.id, order))
+        .collect()
 }
 
 /// Plans the removal of a subscription. Its dead-letter topic remains.
@@ -164,12 +194,22 @@ fn deletion(retry_topic: &Topic) -> MetadataRecord {
     }
 }
 
-/// Plans a change to a group's settings.
+/// Plans a change to a group's settings. One that replaces them keeps corelog's own, unless it names them.
 ///
 /// # Errors
 /// [`Rejection::InvalidConfig`] naming the key, [`Rejection::InvalidGroupId`] or
 /// [`Rejection::MetadataLimitReached`].
 pub fn change_group_config(image: &Image, mut change: GroupConfigChange) -> Plan {
+    if change.replaces {
+        let current = image.group_config(change.tenant, &change.group).values();
+        let is_named = |name: &String| change.values.iter().any(|(named, _)| named == name);
+        let kept = current
+            .iter()
+            .filter(|(name, _)| !is_reset_if_omitted(name) && !is_named(name))
+            .map(|(name, value)| (name.clone(), Some(value.clone())));
+        let kept = Vec::from_iter(kept);
+        change.values.extend(kept);
+    }
     let config = image.changed_group_config(&change)?;
     // Normalized values are short, which bounds the record.
     for (name, value) in &mut change.values {

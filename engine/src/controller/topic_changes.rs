@@ -18,9 +18,11 @@ use crate::ids::{RandomId, TopicId};
 use crate::limits::TOPIC_PARTITIONS_MAX;
 use crate::metadata::placement::KeyPlacement;
 use crate::metadata::record::{MetadataRecord, PartitionAssignment};
-use crate::metadata::settings::{ListEdit, Setting, TopicSettings};
+use crate::metadata::settings::{ListEdit, Setting, TopicSettings, is_reset_if_omitted};
 use crate::metadata::slots::{SlotMap, SlotsMirrored, SlotsMoved};
-use crate::metadata::{Durability, Image, Partition, Partitioner, Topic, TopicTag, VoterSet};
+use crate::metadata::{
+    Durability, FeatureLevel, Image, Partition, Partitioner, Topic, TopicTag, VoterSet,
+};
 use crate::rejection::{DetailedRejection, Rejection};
 
 /// A request to change a topic. Unspecified properties keep their values.
@@ -32,7 +34,7 @@ pub struct TopicChange {
     pub settings: Vec<(String, Option<String>)>,
     /// Edits of list settings, relative to their current values.
     pub list_edits: Vec<ListEdit>,
-    /// Whether all unlisted settings are reset to the broker's defaults.
+    /// Whether the unlisted settings of Kafka are reset to the broker's defaults.
     pub replaces_settings: bool,
     /// The new partition count, which must exceed the current one. This remaps keys, with a cutover if the
     /// topic keeps key order ([`crate::metadata::slots`]).
@@ -221,9 +223,7 @@ fn changed_settings(
     let is_listed =
         |setting: &Setting| change.settings.iter().any(|(key, _)| key == setting.name());
     if change.replaces_settings {
-        // Omitting the source of a mirror must not promote it, and omitting the partitioner must not change it.
-        let is_reset =
-            |setting: &&Setting| !matches!(setting, Setting::Partitioner | Setting::MirrorSource);
+        let is_reset = |setting: &&Setting| is_reset_if_omitted(setting.name());
         let others = Setting::ALL.iter().filter(is_reset);
         for setting in others.filter(|setting| !is_listed(setting)) {
             settings.reset(*setting, &defaults.topic)?;
@@ -247,6 +247,9 @@ fn changed_settings(
         }
     }
     let (mut settings, partitioner) = settings.with_configs(&values)?;
+    if !is_listed(&Setting::RetentionWait) && image.feature_level() >= FeatureLevel::V0_2 {
+        settings.keep_wait_of(&topic.settings);
+    }
     check_leader_zone(image, &topic.settings, &settings)?;
     if partitioner.is_some_and(|requested| requested != topic.partitioner) {
         return Err(routed_is_fixed());

@@ -543,7 +543,7 @@ pub struct GroupDescription {
 }
 
 impl GroupDescription {
-    /// The members that prevent a reset or a deletion. An HTTP worker is not among them, because it stays listed after it has stopped.
+    /// The members that prevent a reset. An HTTP worker is not among them, because it stays listed after it has stopped.
     pub fn blocking_members(&self) -> impl Iterator<Item = &MemberDescription> {
         self.members.iter().filter(|member| {
             self.group_type != GroupType::Share

@@ -95,6 +95,31 @@ pub struct Group<'a> {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required))]
     pub withheld: Cow<'a, [WithheldPartition]>,
+    /// The order of a share group in each of its topics.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub orders: Cow<'a, [TopicOrder]>,
+}
+
+/// The order in which a share group receives the messages of a topic.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct TopicOrder {
+    pub topic: String,
+    /// `none`, `version`, `key` or `partition`, as in `corelog.order`.
+    pub order: String,
+    #[cfg_attr(feature = "openapi", schema(value_type = OrderSource))]
+    pub source: Open<OrderSource>,
+}
+
+/// Whether the group sets its order, the topic, or neither.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum OrderSource {
+    Group,
+    Topic,
+    Default,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

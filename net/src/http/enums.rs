@@ -45,6 +45,7 @@ macro_rules! same_variants {
 }
 
 same_variants! {
+    groups::OrderSource = metadata::order::OrderSource { Group, Topic, Default }
     acls::AclOperation = tenant::AclOperation {
         All, Read, Write, Create, Delete, Alter, Describe, ClusterAction, DescribeConfigs, AlterConfigs,
         IdempotentWrite

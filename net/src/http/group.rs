@@ -23,7 +23,7 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     GroupDescription, GroupListing, Join, Joined, LeavingMember, MemberFence,
 };
-use corelog_engine::share::{ShareStatus, WorkerId};
+use corelog_engine::share::{GroupOrder, ShareStatus, WorkerId};
 use corelog_engine::trace::Wait;
 use corelog_wire::consumer_protocol::{
     Assignment, Assignor, Subscriber, decode_assignment, decode_subscription, decode_user_data,
@@ -422,12 +422,22 @@ fn holdings(lags: &[PartitionLag]) -> BTreeMap<WorkerId, api::Holding<'_>> {
     holdings
 }
 
+/// The order of a share group in `topic`.
+pub fn order_view(topic: &str, order: GroupOrder) -> api::TopicOrder {
+    api::TopicOrder {
+        topic: topic.into(),
+        order: order.contract.name().into(),
+        source: order.source.to_api(),
+    }
+}
+
 /// Returns 200 with the group's state, members and per-partition lag.
 pub fn describe_group_response(
     group: &str,
     description: &GroupDescription,
     lags: &[PartitionLag],
     withheld: &[WithheldView],
+    orders: &[api::TopicOrder],
     net_records_per_s: Option<f64>,
     now_ms: u64,
 ) -> HttpResponse {
@@ -492,6 +502,7 @@ pub fn describe_group_response(
         protocol_type: description.protocol_type.as_str().into(),
         protocol: description.protocol.as_str().into(),
         members: members.collect(),
+        orders: orders.into(),
         lag_records,
         ready_records: backlog.ready,
         blocked: backlog.blocked_view(),

@@ -156,6 +156,11 @@ fn list(brokers: &AdminClient, tenant: &str, part: Part) -> Result<Vec<(Item, En
 fn topic_entry(topic: &TopicDefinition) -> Entry {
     let mut entry = topic.settings.as_ref().map(entry_of).unwrap_or_default();
     entry.is_unreadable = topic.settings.is_none();
+    // The broker stores the wait when retention.ms grows, so a file that omits it has not asked for its end.
+    let wait = Setting::RetentionWait.name();
+    if entry.value(wait) == Some("true") {
+        entry.set(wait, true, Handling::Kept);
+    }
     entry.set(PARTITIONS, topic.partitions, Handling::Kept);
     // The export of a single broker must not create topics with one replica in three zones.
     let handling = if topic.has_default_replication {

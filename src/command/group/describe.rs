@@ -7,11 +7,12 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use clap::Args;
 use corelog_api::groups::{
-    BlockedRecords, Group, GroupState, GroupType, PartitionLag, SharePartition, WithheldPartition,
+    BlockedRecords, Group, GroupState, GroupType, OrderSource, PartitionLag, SharePartition,
+    TopicOrder, WithheldPartition,
 };
 use corelog_api::share::Stall;
 use corelog_api::users::Role;
-use corelog_api::{Verbatim, operations};
+use corelog_api::{Open, Verbatim, operations};
 use corelog_cli::shell::ShellCommand;
 use corelog_client::admin::{AdminClient, AdminError};
 
@@ -86,6 +87,7 @@ fn format_description(group: &Group<'_>) -> String {
         group.state,
         format_lag(group)
     );
+    text.extend(group.orders.iter().map(order_note));
     if !group.members.is_empty() {
         text += &format!("\n\n{}", member_table(group));
     }
@@ -116,6 +118,24 @@ fn format_description(group: &Group<'_>) -> String {
                  records. Correct it with `corelog group reset`.";
     }
     text
+}
+
+fn order_note(
+    TopicOrder {
+        topic,
+        order,
+        source,
+    }: &TopicOrder,
+) -> String {
+    let source = match source {
+        Open::Known(OrderSource::Default) => String::from("by default"),
+        source => format!("set by the {source}"),
+    };
+    format!(
+        "\norder in topic {}: {}, {source}",
+        escape(topic),
+        escape(order)
+    )
 }
 
 fn format_lag(group: &Group<'_>) -> String {

@@ -19,7 +19,7 @@ pub struct RetryArguments {
     /// Retry only the messages of this partition.
     #[arg(short, long, requires = "topic")]
     partition: Option<u32>,
-    /// Retry only this key, in topics with corelog.order=key.
+    /// Retry only this key, in the topics that the group reads in key order.
     #[arg(short, long)]
     key: Option<String>,
     /// The key in base64, if it is not text.

@@ -56,12 +56,7 @@ fn order_is_not_changed_while_a_key_is_paused_or_has_a_lane() {
     let fixture = Fixture::zones();
     fixture.create_topic("t", 1, json!({ ORDER: "key" }));
     dead_letter(&fixture, &[Some("a")]);
-    for order in [
-        json!("none"),
-        json!("version"),
-        json!("partition"),
-        Value::Null,
-    ] {
+    for order in [json!("none"), json!("version"), json!("partition")] {
         let words = ["share group g has 1 paused key", "corelog group paused"];
         assert_refused(&fixture, json!({ ORDER: order }), &words);
     }

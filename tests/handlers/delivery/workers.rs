@@ -329,7 +329,7 @@ fn http_workers_leave_partitions_and_room_to_kafka_members() {
 }
 
 #[test]
-fn stopped_worker_prevents_neither_reset_nor_deletion() {
+fn listed_worker_prevents_a_deletion_but_no_reset() {
     for fixture in deployments() {
         create(&fixture, 1, "key");
         fixture.publish("jobs", &[("a", "a1")]);
@@ -346,6 +346,14 @@ fn stopped_worker_prevents_neither_reset_nor_deletion() {
         );
         fixture.cluster.clock.advance(Duration::from_secs(4));
         await_members(&fixture, &["http:one"]);
+        assert_eq!(
+            fixture.request("DELETE", GROUP, &Value::Null).1["type"],
+            "non_empty_group"
+        );
+        for _ in 0..45 {
+            fixture.cluster.clock.advance(Duration::from_secs(1));
+        }
+        await_members(&fixture, &[]);
         assert!(fixture.get("/v1/groups/jobs/deletion-preview")["warning"].is_string());
         fixture.call("DELETE", GROUP, &Value::Null);
         assert_eq!(fixture.request("GET", GROUP, &Value::Null).0, 404);

@@ -507,8 +507,10 @@ fn restrict(mut group: Group, sources: &Sources<'_>, targets: &Topics) -> Result
                     .into(),
             );
         }
-        // Under this contract, the oldest unfinished message can precede the finished ones of keys that have moved on.
-        let passes_keys = group.is_share && source.setting("corelog.order") == Some("key");
+        // Under key order, the oldest unfinished message can precede the finished ones of keys that have moved on. A group can have
+        // that order in a topic that sets none.
+        let order = source.setting("corelog.order");
+        let passes_keys = group.is_share && matches!(order, Some("key" | "none"));
         let mut repeated_from = BTreeMap::new();
         for (index, position) in &mut offsets {
             if position.offset < 0 {

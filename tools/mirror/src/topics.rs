@@ -16,6 +16,8 @@ use crate::{Mirror, Pair, Plan};
 const LOCAL_SETTINGS: [&str; 3] = [SOURCE_SETTING, "corelog.durability", "corelog.leader.zone"];
 /// After the creation, this setting is copied with the partitions, together with the candidates that remain.
 const PARTITIONER_SETTING: &str = "corelog.partitioner";
+/// The groups of a topic that sets this to `none` behave unlike those of one that omits it, so the mirror does as its source.
+const ORDER_SETTING: &str = "corelog.order";
 const DELETE_TIMEOUT_MS: i32 = 15_000;
 /// The most topics in one request that confirms their candidate partitioners.
 const CONFIRMED_TOPICS_MAX: usize = 1_000;
@@ -70,6 +72,9 @@ async fn sync_settings(mirror: &Mirror, name: &str, pair: &Pair) -> Result<(), M
         .filter_map(|(name, setting)| {
             let current = pair.target.settings.get(name)?;
             let value = setting.value.as_str();
+            if name == ORDER_SETTING && setting.is_default != current.is_default {
+                return Some((name.as_str(), (!setting.is_default).then_some(value)));
+            }
             (current.value != value).then_some((name.as_str(), Some(value)))
         });
     let changes = Vec::from_iter(changes);

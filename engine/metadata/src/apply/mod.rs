@@ -145,6 +145,9 @@ impl Image {
             MetadataRecord::SubscriptionCreated(created) => self.create_subscription(created),
             MetadataRecord::ClusterConfigChanged(change) => self.change_config(change),
             MetadataRecord::GroupConfigChanged(change) => self.change_group_config(change),
+            MetadataRecord::DefaultOrderDecided(retry_topic, order) => {
+                Ok(self.decide_default_order(*retry_topic, *order))
+            }
             MetadataRecord::RedriveChanged(retry_topic, change) => {
                 self.change_redrive(*retry_topic, change)
             }

@@ -8,7 +8,7 @@ use corelog_base::ids::{LogId, TopicId};
 use corelog_base::rejection::{DetailedRejection, Rejection};
 use siphasher::sip128::SipHasher24;
 
-use crate::share::SubscriptionKind;
+use crate::share::{DefaultOrder, SubscriptionKind};
 use crate::topic_name::retry_topic_name;
 use crate::{
     Applied, ApplyError, FeatureLevel, GroupConfigChange, GroupSetting, Image, PartitionAssignment,
@@ -106,6 +106,28 @@ impl Image {
             .chain([id])
             .map(|id| self.delete_topic(id));
         deleted.collect::<Result<_, _>>().map(Applied::from_parts)
+    }
+
+    /// The first decision stands. After a cutover, the subscription keeps the order that it has had meanwhile.
+    pub(super) fn decide_default_order(
+        &mut self,
+        retry_topic: TopicId,
+        order: DefaultOrder,
+    ) -> Applied {
+        let found = self.subscription_settings(retry_topic);
+        let has_cutover = found.is_some_and(|(_, source, _)| source.has_cutover());
+        let topic = self.topics.get_mut(&retry_topic);
+        match topic.and_then(|topic| topic.subscription.as_mut()) {
+            Some(subscription) if subscription.default_order == DefaultOrder::Undecided => {
+                subscription.default_order = if has_cutover {
+                    DefaultOrder::Key
+                } else {
+                    order
+                };
+                Applied::GroupConfig
+            }
+            _ => Applied::Nothing,
+        }
     }
 
     /// Stores the isolation level of each share group as its setting, before the default changes.

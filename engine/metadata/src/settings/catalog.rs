@@ -90,7 +90,7 @@ rows! {
     CleanupPolicy("cleanup.policy") = Policies, get cleanup_policy: CleanupPolicy;
     /// Where an acknowledged record is stored: one-disk (one broker), two-brokers or two-zones. Defaults to the strongest that the replicas allow.
     Durability("corelog.durability") = Choice(Durability::NAMES), field durability: Durability;
-    /// Which messages wait for a failed one in a share group: none, those of its key, or all of its partition. With version, none wait and each carries a version. Any value but none keeps the order of each key when partitions are added.
+    /// Which messages wait for a failed one in a share group: none, those of its key, or all of its partition. With version, none wait and each carries a version. A group can set its own, and a new group keeps key order if neither is set. Any value but none checks the partition of each key, and keeps its order when partitions are added.
     Order("corelog.order") = Choice(Contract::NAMES), field order: Contract;
     /// Maps keys to partitions: murmur2 (Java), crc32 (librdkafka), fnv1a (sarama), auto (whichever of these the producers use), client (unchecked) or routed (movable slots, fixed at creation). Defaults to auto with an order or version contract.
     Partitioner("corelog.partitioner") = Choice(&["murmur2", "crc32", "fnv1a", "auto", "client", "routed"]);
@@ -166,7 +166,7 @@ rows! {
     SegmentJitterMs("segment.jitter.ms") = long(0, 0), get segment_jitter_ms: u64;
     /// Must be false: only an operator can accept the loss of acknowledged records.
     UncleanElection("unclean.leader.election.enable") = Disabled("an unclean election can lose acknowledged records; use `corelog cluster unsafe-recover` to accept a loss");
-    /// Whether the messages that wait for a failed one pause until its dead letter is redriven or skipped, or continue. Applies only if corelog.order is key or partition.
+    /// Whether the messages that wait for a failed one pause until its dead letter is redriven or skipped, or continue. Applies only to a group whose order is key or partition.
     AfterLastAttempt("corelog.after_last_attempt") = Choice(AfterLastAttempt::NAMES), get after_last_attempt: AfterLastAttempt;
     /// Deliveries of a message, including the first, after which it is dead-lettered.
     RetryMaxAttempts("corelog.retry.max.attempts") = int(1, 1_000, 10), get retry_max_attempts: u32;
@@ -192,7 +192,7 @@ rows! {
     OutageMaxMs("corelog.outage.max.ms") = int(0, DELAY_MS_MAX as i64, 3_600_000), get outage_max_ms: u64;
     /// Milliseconds during which a message with the key and the message id of a stored one is acknowledged, but not stored again; 0 turns this off. Requires a corelog.order other than none.
     DeduplicationWindowMs("corelog.deduplication.window.ms") = int(0, 7 * 86_400_000, 0), get deduplication_window_ms: u64;
-    /// Whether retention.ms waits for the messages that a group has not finished, and for open dead letters. Defaults to false if the topic sets retention.ms.
+    /// Whether retention.ms waits for the messages that a group has not finished, and for open dead letters. Defaults to false if the topic is created with retention.ms, or that is shortened.
     RetentionWait("corelog.retention.wait") = EnabledFlag, if_set retention_wait: bool;
 }
 

@@ -15,7 +15,7 @@ use minicbor::{Decode, Decoder, Encode, decode};
 
 use super::catalog::{INT_MAX, int, long};
 use super::row::{Value, rows};
-use super::{Domain, Setting, SettingDescription, invalid};
+use super::{Contract, Domain, Setting, SettingDescription, invalid};
 use crate::{FeatureLevel, GroupType, Isolation, OffsetQuery};
 
 const SESSION_TIMEOUT: Domain = int(
@@ -104,9 +104,20 @@ rows! {
     StreamsTaskOffsetIntervalMs("streams.task.offset.interval.ms") = int(1, INT_MAX, 60_000);
     /// If false, retention waits neither for the group's unfinished messages nor for its dead letters.
     RetentionWait(Setting::RetentionWait.name()) = Domain::EnabledFlag, get retention_wait: bool;
+    /// Which messages wait for a failed one in this share group. With auto, the topic's corelog.order applies if it is set, and otherwise key, or none for a group that a Kafka share consumer has started.
+    Order(Setting::Order.name()) = Domain::Choice(&["auto", "none", "version", "key", "partition"]), get order_name: &str;
 }
 
 impl GroupSetting {
+    /// The lowest feature level at which every broker knows this setting.
+    pub(crate) fn min_feature_level(self) -> FeatureLevel {
+        match self {
+            Self::Order => FeatureLevel::V0_3,
+            Self::RetentionWait => FeatureLevel::V0_2,
+            _ => FeatureLevel::INITIAL,
+        }
+    }
+
     /// Whether the value is the topic to which the broker copies the group's dead letters.
     pub fn names_dead_letter_topic(self) -> bool {
         matches!(self, Self::DeadLetterTopic | Self::KafkaDeadLetterTopic)
@@ -154,6 +165,11 @@ impl GroupConfig {
     pub(crate) fn pin(&mut self, setting: GroupSetting, level: FeatureLevel) {
         let value = setting.domain().text(self.stored_at(setting, level));
         self.0.insert(setting.name().into(), value);
+    }
+
+    /// The group's own order, unless that is `auto`.
+    pub fn order(&self) -> Option<Contract> {
+        Contract::from_text(self.order_name())
     }
 
     /// The configured dead-letter topic.

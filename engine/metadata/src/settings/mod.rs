@@ -252,11 +252,6 @@ pub struct SettingDescription {
 }
 
 impl TopicSettings {
-    /// Whether a dead letter pauses its key or partition.
-    pub fn pauses_after_last_attempt(&self) -> bool {
-        self.contract().is_ordered() && self.after_last_attempt() == AfterLastAttempt::Pause
-    }
-
     /// Returns these settings with `configs` applied, and the partitioner if `configs` specifies
     /// one.
     ///
@@ -377,6 +372,19 @@ impl TopicSettings {
     pub fn waits_for_groups(&self) -> bool {
         let default = || !self.explicit.contains(Setting::RetentionMs);
         self.retention_wait().unwrap_or_else(default)
+    }
+
+    /// Stores `corelog.retention.wait=true` if the `retention.ms` of these settings would end the wait of `previous`, although it
+    /// is no shorter. Only a shorter one can be a promise to delete.
+    pub fn keep_wait_of(&mut self, previous: &Self) {
+        let limit_ms = |settings: &Self| settings.retention_ms.unwrap_or(u64::MAX);
+        if previous.waits_for_groups()
+            && !self.waits_for_groups()
+            && limit_ms(self) >= limit_ms(previous)
+        {
+            let wait = self.explicit.values.entry(Setting::RetentionWait);
+            wait.or_insert_with(|| true.to_string());
+        }
     }
 
     /// The retention limits of the local log.
@@ -584,6 +592,11 @@ impl TopicSettings {
         let items: Vec<&str> = items.filter(|item| excluded.insert(item)).collect();
         Ok(items.join(","))
     }
+}
+
+/// Whether Kafka's AlterConfigs resets a setting of a topic or a group that it does not name. Its tools know none of corelog's own.
+pub fn is_reset_if_omitted(name: &str) -> bool {
+    !name.starts_with("corelog.")
 }
 
 /// The error for an unknown key, with suggestions.

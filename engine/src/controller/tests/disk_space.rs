@@ -119,6 +119,7 @@ fn retry_logs_avoid_the_full_broker_of_their_source() {
         source: partitions[0].topic,
         kind: SubscriptionKind::Share,
         start_offsets: alloc::vec![Default::default(); 6],
+        default_order: Default::default(),
     };
     let image = world.image.clone();
     let defaults = defaults_with(&[(3, FULL)]);
@@ -144,6 +145,7 @@ fn only_a_shadow_group_needs_disk_space_to_start() {
             source: partitions[0].topic,
             kind,
             start_offsets: Vec::new(),
+            default_order: Default::default(),
         };
         let planned = subscribe(&image, &subscription, &defaults, &mut || world.next_id());
         assert_eq!(planned.err().map(|error| error.rejection), expected);

@@ -204,6 +204,7 @@ fn subscribed_cluster(zones: &[&str]) -> (World, TopicId, TopicId) {
         source,
         kind: SubscriptionKind::Share,
         start_offsets: Vec::new(),
+        default_order: Default::default(),
     };
     let image = world.image.clone();
     let defaults = TopicDefaults::default();

@@ -37,6 +37,7 @@ fn subscribed(colocate_retry_logs: bool) -> (World, PartitionId, [PartitionId; 4
             source: source.topic,
             kind: SubscriptionKind::Share,
             start_offsets: Vec::new(),
+            default_order: Default::default(),
         };
         let image = world.image.clone();
         let records = subscribe(&image, &request, &defaults, &mut || world.next_id());

@@ -486,7 +486,7 @@ impl Hosted for RetryLog {
     fn create(replica: &Replica, settings: &ShareSettings, env: &Environment) -> Option<Self> {
         let id = replica.partition();
         let subscription = env.image.subscription(id.topic)?;
-        let contract = env.image.topic(subscription.source)?.settings.contract();
+        let contract = env.image.group_order(id.topic)?.contract;
         Some(Self {
             id,
             drive: replica.store.drive,

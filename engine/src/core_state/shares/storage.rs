@@ -89,6 +89,7 @@ mod tests {
                 source: image.topic_named("shop", "jobs").unwrap().id,
                 kind: SubscriptionKind::Share,
                 start_offsets: Default::default(),
+                default_order: Default::default(),
             };
             let defaults = TopicDefaults::default();
             let records = subscribe(&image, &subscription, &defaults, ids);

@@ -24,9 +24,6 @@ impl Group {
         metadata: GroupMetadata<'_>,
         ctx: &mut Context<'_>,
     ) -> Option<GroupAction> {
-        if let (GroupAction::DeleteGroup, Some(group)) = (&action, &mut self.incremental) {
-            group.dismiss_http_workers(ctx);
-        }
         let result = self
             .check_type(&action)
             .and_then(|()| self.route(id, action, metadata, ctx));

@@ -119,15 +119,6 @@ impl IncrementalGroup {
         self.is_share() && id.starts_with(HTTP_WORKER_PREFIX)
     }
 
-    /// Removes the members before a deletion, if all of them are HTTP workers.
-    fn dismiss_http_workers(&mut self, ctx: &mut Context<'_>) {
-        if self.members.keys().all(|id| self.is_http_worker(id)) {
-            for id in self.select(|_| true) {
-                self.remove_member(&id, "the group is being deleted", ctx);
-            }
-        }
-    }
-
     fn has_current_target(&self) -> bool {
         self.assignment_epoch == self.epoch
     }

@@ -195,7 +195,7 @@ pub fn skip(
         && let Some(parked) = state.parked.get(offset)
         && (parked.reason == Reason::Lost
             || (parked.reason == Reason::Delayed && parked.due_ms > cx.now.wall.0))
-        && (key.is_none() || parked.key == hash)
+        && (key.is_none() || parked.key == hash || !parked.key.is_ordered())
     {
         // The delayed message was due before the clock stepped back.
         if state.window.get(offset).is_some() {

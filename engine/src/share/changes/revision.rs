@@ -1,6 +1,6 @@
 //! Applies new settings to the unfinished messages, in a pass over their rows in offset order.
 //!
-//! Each row has the [`KeyHash`] of the partition's own order, `Progress::order`. Once the topic has another, a pass *rekeys* every
+//! Each row has the [`KeyHash`] of the partition's own order, `Progress::order`. Once the group has another, a pass *rekeys* every
 //! row, for which it reads the messages again. A leased message keeps its lease, and holds back its new key.
 //!
 //! That is deferred while a row cannot be rekeyed: a chunk or a held key stands for several messages, a paused or lost message has
@@ -11,7 +11,7 @@
 //! Invariants:
 //! 1. Every lease is granted under the order of all rows, and no run is outstanding when that order changes.
 //! 2. While rows are being rekeyed, also under a new leader, nothing derives a new row from the key of an old one.
-//! 3. An unordered partition leases nothing once its topic is ordered. A deferred change to `partition` stops the frontier.
+//! 3. An unordered partition leases nothing once its group is ordered. A deferred change to `partition` stops the frontier.
 
 use alloc::vec::Vec;
 
@@ -27,7 +27,7 @@ use crate::share::{LeaseId, ShareContext};
 /// The most copies that are read together.
 const COPIES_MAX: usize = 256;
 
-/// How far a partition is from the order of its topic.
+/// How far a partition is from the order of its group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OrderStage {
     /// It has that order.
@@ -60,7 +60,7 @@ impl OrderStage {
     }
 }
 
-/// Whether new messages must wait, because the partition's order is weaker than that of its topic (invariant 3).
+/// Whether new messages must wait, because the partition's order is weaker than that of its group (invariant 3).
 pub fn stops_frontier(state: &State, cx: &ShareContext) -> bool {
     // The tombstones that a reset has kept defer the change until the frontier has passed them.
     state.has_weaker_order(cx) && !state.needs_frontier()
@@ -192,7 +192,12 @@ impl Revision {
             return true;
         }
         let key = content.flatten();
-        let hash = state.key_hash(key.as_deref(), cx);
+        let mut hash = state.key_hash(key.as_deref(), cx);
+        let is_delayed =
+            |row: ParkedMessage| row.reason == Reason::Delayed && row.due_ms > cx.now.wall.0;
+        if parked.is_some_and(is_delayed) && state.window.get(offset).is_none() {
+            hash = delays::key_while_delayed(hash, cx);
+        }
         let in_window = state
             .window
             .get(offset)

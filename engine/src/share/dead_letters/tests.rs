@@ -66,6 +66,7 @@ impl World {
             source,
             kind: SubscriptionKind::Share,
             start_offsets: Vec::new(),
+            default_order: Default::default(),
         };
         let records = controller::subscribe(&image, &request, &TopicDefaults::default(), &mut ids);
         apply_all(&mut image, &records.unwrap());

@@ -26,6 +26,7 @@ use crate::share::tables::entry::{
     Entry, KeyHash, Lease, Origin, ParkedMessage, Phase, Reason, Row,
 };
 use crate::share::tables::offsets::Offsets;
+use crate::share::waiting::delays;
 use crate::share::{
     Availability, Contract, ErrorClass, LeaseId, LeaseRequest, Leased, LeasedRange, Recipient,
     ShareContext,
@@ -196,7 +197,7 @@ impl<'a> Selection<'a> {
         if prefers_retries {
             self.add_parked(due(Reason::Retry));
         }
-        self.add_parked(due(Reason::Delayed));
+        self.add_delayed(state, cx);
         if prefers_lanes {
             self.add_parked(state.parked.waiting());
         }
@@ -275,6 +276,16 @@ impl<'a> Selection<'a> {
                 content,
             });
         }
+    }
+
+    /// Adds the due delayed messages, up to the first that the next poll lets join its key.
+    fn add_delayed(&mut self, state: &State, cx: &ShareContext) {
+        let copies = &self.buffers.copies;
+        let due = state.parked.due(Reason::Delayed, cx.now.wall.0);
+        self.add_parked(due.take_while(|(_, row)| {
+            let message = copies.deliverable(row.copy);
+            message.is_some_and(|message| delays::key_to_join(row, message, state, cx).is_none())
+        }));
     }
 
     fn add_parked(&mut self, mut queue: impl Iterator<Item = (u64, ParkedMessage)>) {

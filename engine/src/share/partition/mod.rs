@@ -29,6 +29,7 @@ use super::state::outage::Outage;
 use super::state::shortage::Shortage;
 use super::tables::entry::{CopyRef, Entry, Reason};
 use super::tables::journal::read_records;
+use super::waiting::delays;
 use super::waiting::opening::Opening;
 use super::waiting::rewrite::Rewrite;
 use super::waiting::spill::Spill;
@@ -288,6 +289,7 @@ impl SharePartition {
         state.progress.outage_since_ms = state.outage.since_ms();
         if has_final_keys {
             oversized::restore_next(state, source, copies, cx);
+            delays::join_keys(state, copies, cx);
         }
         self.may_copy = !cx.is_congested()
             && !state.shortage.stops_copies(cx)

@@ -216,7 +216,7 @@ impl State {
         }
     }
 
-    /// Whether the topic has a stricter order than the rows.
+    /// Whether the group has a stricter order than the rows.
     pub fn has_weaker_order(&self, cx: &ShareContext) -> bool {
         self.progress.order < Order::from(cx.policy.contract)
     }

@@ -191,7 +191,7 @@ pub struct Progress {
     /// When a dead letter was last published, in milliseconds since the Unix epoch.
     #[n(11)]
     pub dead_letter_at_ms: Option<u64>,
-    /// The order of the rows, which follows that of the topic (see `changes::revision`).
+    /// The order of the rows, which follows that of the group (see `changes::revision`).
     #[n(12)]
     pub order: Order,
     /// Whether some rows may still have the keys of the previous order.
@@ -564,7 +564,7 @@ impl Entry {
             (1, body) if RangeEntry::matches(body) => {
                 encoding::decode(body).map(RangeEntry::into_entries)
             }
-            (1 | FORMAT, body) => encoding::decode(body).map(|entry| Some(Vec::from([entry]))),
+            (1 | &FORMAT, body) => encoding::decode(body).map(|entry| Some(Vec::from([entry]))),
             (version, _) => {
                 return Err(format!(
                     "unsupported retry log format {version}; upgrade this broker"

@@ -2,16 +2,21 @@
 //!
 //! The tables do not contain the keys of messages. A delayed message therefore gets a [`PausedKey`] without attempts once a
 //! successor waits for it.
+//!
+//! Where a delay does not hold back its key, the message is parked without one, and *joins* it once it is due.
+//!
+//! Invariant 1: a message is leased only after it has joined its key.
 
 use alloc::vec;
+use alloc::vec::Vec;
 
 use super::spill::has_large_payload;
 use crate::limits::{COPY_BYTES_MAX, DELAY_MS_MAX};
 use crate::mutations::{Rule, holds};
 use crate::share::message::Message;
-use crate::share::source::SourceBatch;
+use crate::share::source::{Copies, SourceBatch};
 use crate::share::state::State;
-use crate::share::tables::entry::{Entry, KeyHash, Reason, listed_key};
+use crate::share::tables::entry::{Entry, KeyHash, Order, ParkedMessage, Reason, listed_key};
 use crate::share::{PausedKey, ShareContext};
 
 /// A message that is not due yet.
@@ -39,6 +44,7 @@ impl Delayed {
             return false;
         }
         state.spend_row(bytes);
+        let key = key_while_delayed(key, cx);
         let waits_for_key =
             state.is_stopped(key, message.offset.0) || state.lanes.get(key).is_some();
         let needs_row = message.value.is_none() || has_large_payload(&message);
@@ -48,6 +54,45 @@ impl Delayed {
             state.write(Entry::Parked(key, Reason::Delayed, due_ms, message));
         }
         true
+    }
+}
+
+/// The key of the row of a delayed message that is not due.
+pub fn key_while_delayed(key: KeyHash, cx: &ShareContext) -> KeyHash {
+    if cx.policy.delay_holds_key {
+        key
+    } else {
+        KeyHash::UNORDERED
+    }
+}
+
+/// The key that a parked message has yet to join.
+pub fn key_to_join(
+    row: &ParkedMessage,
+    message: &Message,
+    state: &State,
+    cx: &ShareContext,
+) -> Option<KeyHash> {
+    (row.reason == Reason::Delayed && !row.key.is_ordered())
+        .then(|| state.key_hash(message.key.as_deref(), cx))
+        .filter(|key| key.is_ordered())
+}
+
+/// Lets the next due messages join their keys, as far as their copies are buffered.
+pub fn join_keys(state: &mut State, copies: &Copies, cx: &mut ShareContext) {
+    if state.progress.order == Order::Unordered {
+        return;
+    }
+    let due = state.parked.due(Reason::Delayed, cx.now.wall.0);
+    let buffered =
+        due.map_while(|(offset, row)| Some((offset, row, copies.deliverable(row.copy)?)));
+    let joined = Vec::from_iter(buffered.filter_map(|(offset, row, message)| {
+        let key = key_to_join(&row, message, state, cx)?;
+        Some((offset, ParkedMessage { key, ..row }))
+    }));
+    for (offset, row) in joined {
+        state.write(Entry::ParkedRow(offset, row));
+        state.end_transition(cx);
     }
 }
 

@@ -274,6 +274,7 @@ fn delivery_record() -> impl Strategy<Value = MetadataRecord> {
                     secret: (1, 2),
                     redrives: Vec::new(),
                     former_dead_letter_topics: None,
+                    default_order: Default::default(),
                 },
                 partitions: vec![assignment],
             })),

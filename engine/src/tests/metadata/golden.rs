@@ -277,6 +277,7 @@ fn delivery_records() -> (Vec<MetadataRecord>, Image) {
                 secret: (2, 3),
                 redrives: Vec::new(),
                 former_dead_letter_topics: None,
+                default_order: Default::default(),
             },
             partitions: assign(4),
         })),
@@ -672,6 +673,32 @@ fn rotation_records() -> (Vec<Image>, Vec<MetadataRecord>) {
     (vec![image], records)
 }
 
+/// A subscription with a default order, its decision, and a group's own order.
+fn order_records() -> Vec<MetadataRecord> {
+    use crate::share::DefaultOrder;
+
+    let (mut records, _) = delivery_records();
+    records.retain_mut(|record| match record {
+        MetadataRecord::SubscriptionCreated(created) => {
+            created.subscription.default_order = DefaultOrder::Undecided;
+            true
+        }
+        MetadataRecord::GroupConfigChanged(change) => {
+            change.values = vec![("corelog.order".into(), Some("key".into()))];
+            true
+        }
+        _ => false,
+    });
+    records.push(MetadataRecord::DefaultOrderDecided(
+        TopicId([7; 16]),
+        DefaultOrder::Key,
+    ));
+    for record in &records {
+        assert_eq!(record.min_feature_level(), FeatureLevel::V0_3, "{record:?}");
+    }
+    records
+}
+
 #[test]
 fn stored_form_is_stable() {
     let records = initial_records();
@@ -720,6 +747,7 @@ fn stored_form_is_stable() {
         ),
         refusal_records(),
         rotation_records(),
+        (Vec::new(), order_records()),
     ] {
         for image in images {
             let bytes = image.encode_snapshot();

@@ -69,6 +69,7 @@ impl Shop {
             source,
             kind,
             start_offsets: Vec::new(),
+            default_order: Default::default(),
         };
         subscribe(
             &self.image,
@@ -664,4 +665,32 @@ fn upgrade_changes_the_defaults_only_for_new_share_groups() {
         let policy = shop.image.retry_policy(retry_topic).unwrap();
         assert_eq!(policy.isolation, isolation, "{group}");
     }
+}
+
+#[test]
+fn groups_from_before_the_upgrade_stay_unordered() {
+    use crate::share::{Contract, DefaultOrder};
+
+    let (mut shop, _) = Shop::new();
+    shop.image = Image::new();
+    let former = FeatureRange {
+        max: FeatureLevel::V0_2_USERS,
+        ..FeatureRange::SUPPORTED
+    };
+    let records = start_broker_with_levels(&shop.image, &start(super::BROKER, 1, 2), former);
+    apply_all(&mut shop.image, &records.unwrap());
+    shop.image.apply(&create_tenant("shop").into()).unwrap();
+    let orders = shop.topic("orders", 1);
+    let existing = shop.subscribe("existing", orders).unwrap();
+    let default_of = |image: &Image, group| image.default_order("shop", group, DefaultOrder::Key);
+    assert_eq!(default_of(&shop.image, "new"), DefaultOrder::Unordered);
+
+    let records = start_broker(&shop.image, &start(super::BROKER, 2, 2)).unwrap();
+    apply_all(&mut shop.image, &records);
+    let level = FeatureLevel::V0_3;
+    apply_all(&mut shop.image, &[MetadataRecord::FeatureLevel { level }]);
+    assert_eq!(default_of(&shop.image, "new"), DefaultOrder::Key);
+    assert_eq!(default_of(&shop.image, "existing"), DefaultOrder::Unordered);
+    let order = shop.image.group_order(existing).unwrap();
+    assert_eq!(order.contract, Contract::DeadLetter);
 }

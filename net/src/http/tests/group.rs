@@ -229,6 +229,7 @@ fn describe(lags: &[PartitionLag]) -> Value {
         &description,
         lags,
         &[],
+        &[],
         None,
         10_000,
     ))

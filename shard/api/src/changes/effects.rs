@@ -77,7 +77,7 @@ pub(super) const fn of_group_setting(setting: GroupSetting) -> Effect {
     use GroupSetting::*;
     match setting {
         RetentionWait => Effect::Retention,
-        IsolationLevel => Effect::Delivery,
+        IsolationLevel | Order => Effect::Delivery,
         // A message may become a dead letter sooner, and the dead letters in the former topic stay redrivable.
         RetryMaxAttempts
         | DeliveryCountLimit

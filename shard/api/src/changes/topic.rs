@@ -27,6 +27,10 @@ pub(super) async fn of_deletion(
     extent: Extent,
 ) -> Result<Report, Problem> {
     let topic = Subject::find(&context.service, TopicAccess::Delete, name)?;
+    if matches!(extent, Extent::Topic) {
+        let dead_letters = context.service.dead_letters();
+        dead_letters.check_topic_deletion(topic.id).await?;
+    }
     let mut report = Report::default();
     let deleted = messages::count(context, &topic, &extent).await?;
     add_deleted(&topic, deleted, &mut report);

@@ -6,6 +6,7 @@
 //! 2. A page makes at most [`PAGE_READS_MAX`] reads, however few records match.
 
 mod discard;
+mod protection;
 pub mod redrives;
 pub(crate) mod waiting;
 
@@ -708,7 +709,12 @@ impl DeadLetters<'_> {
         let topic = self
             .service
             .subscriptions()
-            .subscribe(group, source.topic, SubscriptionKind::Consumer, None)
+            .subscribe(
+                group,
+                source.topic,
+                SubscriptionKind::Consumer,
+                &BTreeMap::new(),
+            )
             .await?;
         // The member may have lost the partition while the message was read.
         let committed = self.fenced_position(group, &request, source).await?;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corelog_api::TenantPage;
-use corelog_api::groups::JoinRequest;
+use corelog_api::groups::{JoinRequest, TopicOrder};
 use corelog_api::tenants::TenantQuery;
 use corelog_engine::group::GroupProgress;
 use corelog_engine::metadata::{GroupType, Topic};
@@ -19,10 +19,11 @@ use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{
     GroupListing, GroupState, Heartbeat, Joined, Leave, LeavingMember, MemberFence, Sync,
 };
+use corelog_engine::share::SubscriptionKind;
 use corelog_net::http::group::{
     GroupEntry, WithheldView, assign_as_leader, describe_group_response, join_response,
-    list_groups_response, subscribed_topics, validate_heartbeat, validate_join, validate_leave,
-    withheld_view,
+    list_groups_response, order_view, subscribed_topics, validate_heartbeat, validate_join,
+    validate_leave, withheld_view,
 };
 use corelog_net::http::group_settings::{ChangeGroupSettingsRequest, group_settings_response};
 use corelog_net::http::limits::ENTRY_BYTES;
@@ -236,12 +237,39 @@ pub(crate) async fn describe_group(
         description.state = GroupState::Stable;
     }
     let withheld = withheld_partitions(context, progress).await;
+    let orders = orders(context, group)?;
     let group = group.to_owned();
     let now_ms = context.shard.now().wall.0;
     let work = entry_work(entries + lags.len() + withheld.len());
-    let encode =
-        move || describe_group_response(&group, &description, &lags, &withheld, net_rate, now_ms);
+    let encode = move || {
+        describe_group_response(
+            &group,
+            &description,
+            &lags,
+            &withheld,
+            &orders,
+            net_rate,
+            now_ms,
+        )
+    };
     Ok(offload_if_large(&context.service, work, encode).await)
+}
+
+/// The order of a share group in each topic that the principal may describe.
+fn orders(context: &RequestContext, group: &str) -> Result<Vec<TopicOrder>, Rejection> {
+    let service = &context.service;
+    let subscriptions = service.subscriptions();
+    let mut subscribed = subscriptions.list(group)?;
+    subscribed.retain(|subscribed| subscribed.kind != SubscriptionKind::Consumer);
+    let mut orders = Vec::from_iter(subscribed.iter().filter_map(|subscribed| {
+        let order = subscriptions.order(subscribed.retry_topic)?;
+        service.catalog(|catalog| {
+            let topic = catalog.unaudited().topic(subscribed.source).ok()?;
+            Some(order_view(&topic.name, order))
+        })
+    }));
+    orders.sort_by(|a, b| a.topic.cmp(&b.topic));
+    Ok(orders)
 }
 
 /// The withheld partitions of the topics that the principal may describe.

@@ -24,11 +24,11 @@ use corelog_engine::request::{
 use corelog_engine::share::SubscriptionKind;
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_net::operations::groups::subscribed_topics;
+use corelog_runtime::spawn_local;
 use corelog_runtime::tenants::{collect_yielding, consume_budget, retain_yielding};
-use corelog_runtime::{sleep, spawn_local};
 
 use crate::service::Service;
-use crate::service::routing::{IN_FLIGHT_REQUESTS_MAX, RETRY_DELAY, RETRY_TIMEOUT_MS, fan_out};
+use crate::service::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
 use crate::share::service::subscriptions::Subscribed;
 
 /// Maximum concurrent group deletions of one request.
@@ -372,7 +372,8 @@ impl Groups<'_> {
             // This must work without a metadata quorum.
             return self.call(group, DeleteGroup).await;
         }
-        if description.has_blocking_members() {
+        // A listed HTTP worker may only pause between its fetches. It would subscribe again, and repeat all retained messages.
+        if !description.members.is_empty() {
             return Err(Rejection::NonEmptyGroup);
         }
         for Subscribed { retry_topic, .. } in self.service.subscriptions().of_group(group) {
@@ -391,16 +392,7 @@ impl Groups<'_> {
             .audited("delete_group_metadata", resource, remove())
             .await
             .map_err(|error| error.rejection)?;
-        let now = || self.service.shard.now().monotonic;
-        let deadline = now().plus_ms(RETRY_TIMEOUT_MS);
-        let deleted = loop {
-            match self.call(group, DeleteGroup).await {
-                // The coordinator first commits the removal of the HTTP workers that it still lists.
-                Err(Rejection::CoordinatorLoading) if now() < deadline => sleep(RETRY_DELAY).await,
-                result => break result,
-            }
-        };
-        match deleted {
+        match self.call(group, DeleteGroup).await {
             // A member joined after the state was removed, and has started a new group.
             Err(Rejection::NonEmptyGroup) if is_share_group => Ok(()),
             Err(Rejection::GroupIdNotFound) => Ok(()),

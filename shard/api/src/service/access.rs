@@ -68,6 +68,18 @@ impl Service {
         self.authorize(Action::Group(access, group))
     }
 
+    /// How an error refers to a group of this `kind`, whose name the principal may not be allowed to see.
+    pub(crate) fn visible_group(&self, kind: &str, tenant: &str, group: &str) -> String {
+        let is_visible = self.sees_all_tenants()
+            || (tenant == self.principal().tenant
+                && self.permits(Action::Group(GroupAccess::Describe, group)));
+        if is_visible {
+            format!("{kind} {group:.256}")
+        } else {
+            format!("a {kind} that you may not describe")
+        }
+    }
+
     /// Checks access to a transactional id, so that a denial takes precedence over other errors in a request.
     pub fn require_transaction(
         &self,

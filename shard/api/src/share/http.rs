@@ -12,8 +12,8 @@ use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::metadata::OffsetQuery;
 use corelog_engine::rejection::{GroupKind, Rejection};
 use corelog_engine::share::{
-    Cancel, Contract, DescribeShare, INSPECTED_MAX, Inspect, InspectedMessage, LeaseRequest,
-    Leased, ListPaused, PausedKey, Receipt, Skip, SkipPaused, SourcePosition, Stage,
+    Cancel, Contract, DefaultOrder, DescribeShare, INSPECTED_MAX, Inspect, InspectedMessage,
+    LeaseRequest, Leased, ListPaused, PausedKey, Receipt, Skip, SkipPaused, SourcePosition, Stage,
     SubscriptionKind, WorkerId,
 };
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
@@ -87,13 +87,13 @@ pub(crate) async fn fetch_leased(
     let mut retry_topics = BTreeMap::new();
     for name in &request.topics {
         consume_budget().await;
-        let (id, contract) = service
-            .topics()
-            .read(name, |topic| (topic.id, topic.settings.contract()))?;
-        let retry_topic = service
-            .subscriptions()
-            .subscribe(group, id, SubscriptionKind::Share, from)
+        let id = service.topics().read(name, |topic| topic.id)?;
+        let subscriptions = service.subscriptions();
+        let retry_topic = subscriptions
+            .join(group, id, from, DefaultOrder::Key)
             .await?;
+        let order = subscriptions.order(retry_topic);
+        let contract = order.ok_or(Rejection::CoordinatorUnavailable)?.contract;
         sources.insert(retry_topic, Source { name, id, contract });
         retry_topics.insert(name.as_str(), retry_topic);
     }
@@ -674,7 +674,7 @@ pub(crate) async fn reset(
             BTreeMap::from_iter(targets.iter().map(|(id, offset)| (id.partition, *offset)));
         let topic = service
             .subscriptions()
-            .subscribe_at(group, source.topic, &offsets)
+            .subscribe(group, source.topic, SubscriptionKind::Share, &offsets)
             .await?;
         let errors = service.share_groups().reset(topic, &offsets).await;
         if let Some(error) = errors.into_values().next() {

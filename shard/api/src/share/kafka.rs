@@ -12,10 +12,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use corelog_engine::ids::PartitionId;
+use corelog_engine::ids::{PartitionId, TopicId};
 use corelog_engine::limits::FETCH_WAIT_MS_MAX;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
-use corelog_engine::share::{Contract, Receipt, ShareFetched, SubscriptionKind, WorkerId};
+use corelog_engine::share::{Contract, DefaultOrder, Receipt, ShareFetched, WorkerId};
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::kafka::share_fetch::{
     PartitionKey, ShareFetchBuilder, has_acknowledgments, lease_request, requested_partitions,
@@ -245,6 +245,7 @@ impl Fetch<'_> {
             return Ok(());
         }
         let started_at = call.shard.now().monotonic;
+        let default_order = default_order(self.request.use_receipts || self.request.probe);
         let mut previous = None;
         for &key in partitions {
             let (topic_id, index) = key;
@@ -270,12 +271,7 @@ impl Fetch<'_> {
                 _ => {
                     call.service
                         .subscriptions()
-                        .subscribe(
-                            &self.request.group_id,
-                            source.topic,
-                            SubscriptionKind::Share,
-                            from,
-                        )
+                        .join(&self.request.group_id, source.topic, from, default_order)
                         .await
                         .inspect(|_| {
                             // The response must not report a longer lease than the one granted.
@@ -365,7 +361,7 @@ impl Fetch<'_> {
                         });
                         let data = self.response.partition(key);
                         data.receipt = Bytes::copy_from_slice(&receipt);
-                        data.order = order(self.call, key);
+                        data.order = order(self.call, log.topic);
                     }
                     self.response
                         .add_records(key, leased, use_receipts || probe);
@@ -376,13 +372,19 @@ impl Fetch<'_> {
     }
 }
 
-/// The order of a source partition's messages, as the native client receives it.
-fn order(call: &Call, (topic, _): PartitionKey) -> i8 {
-    let contract = call.service.catalog(|catalog| {
-        let source = catalog.unaudited().topic_for(TopicAccess::Read, topic);
-        source.ok().map(|source| source.settings.contract())
-    });
-    match contract {
+/// The order that a client expects without a setting. Kafka's share consumers keep the behavior of Kafka.
+pub(crate) fn default_order(is_native: bool) -> DefaultOrder {
+    if is_native {
+        DefaultOrder::Key
+    } else {
+        DefaultOrder::Unordered
+    }
+}
+
+/// The order of a subscription, as the native client receives it.
+fn order(call: &Call, retry_topic: TopicId) -> i8 {
+    let order = call.service.subscriptions().order(retry_topic);
+    match order.map(|order| order.contract) {
         Some(Contract::DeadLetter | Contract::ConvergeByVersion) => {
             ShareFetchPartitionData::UNORDERED
         }

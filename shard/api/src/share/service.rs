@@ -7,6 +7,7 @@
 //! 3. Neither a quota nor the disk level applies to an operation.
 
 pub mod fetch;
+mod order_change;
 mod retry;
 pub mod subscriptions;
 pub mod workers;
@@ -21,8 +22,8 @@ use corelog_engine::operation::Operation;
 use corelog_engine::rejection::{DetailedRejection, GroupKind, Rejection};
 use corelog_engine::request::{Request, Response};
 use corelog_engine::share::{
-    DescribeShare, Failure, Holder, Outcome, RECEIPT_BYTES, Receipt, RecheckSources, ResetShare,
-    Settle, Settled, Settlement, ShareAction, ShareResponse, ShareStatus, SubscriptionKind,
+    DescribeShare, Holder, Outcome, RECEIPT_BYTES, Receipt, RecheckSources, ResetShare, Settle,
+    Settled, Settlement, ShareAction, ShareResponse, ShareStatus, SubscriptionKind,
 };
 use corelog_engine::tenant::GroupAccess;
 use corelog_runtime::sleep;

@@ -1,6 +1,5 @@
 //! Topic administration. Each operation returns after every core of this broker has applied it.
 
-mod order_change;
 pub mod partitions;
 mod schemas;
 mod stored_keys;
@@ -273,7 +272,7 @@ impl Topics<'_> {
             self.service.pace_metadata_change().await?;
             let stored_keys = Box::pin(self.stored_keys(&change)).await?;
             change.stored_keys = stored_keys;
-            Box::pin(self.check_order_change(&change)).await?;
+            Box::pin(self.service.share_groups().check_topic_order(&change)).await?;
             let message = |reply| ToSupport::AlterTopic(change, reply);
             self.service
                 .shard
@@ -305,14 +304,14 @@ impl Topics<'_> {
     ) -> Result<(), DetailedRejection> {
         self.service.authorize_topic(TopicAccess::Delete, topic)?;
         self.service.pace_metadata_change().await?;
-        let message = |reply| ToSupport::DeleteTopic(topic, expected, reply);
         let resource = format!("topic {}", self.service.audit_name(topic));
+        let deletion = async {
+            Box::pin(self.service.dead_letters().check_topic_deletion(topic)).await?;
+            let message = |reply| ToSupport::DeleteTopic(topic, expected, reply);
+            self.service.shard.call_support(message).await
+        };
         self.service
-            .audited(
-                "delete_topic",
-                resource,
-                self.service.shard.call_support(message),
-            )
+            .audited("delete_topic", resource, deletion)
             .await
     }
 

@@ -55,6 +55,8 @@ struct Workload {
     published: Vec<(Option<String>, u64)>,
     /// The offsets that are neither acknowledged nor skipped.
     unfinished: BTreeSet<u64>,
+    /// The offsets that their successors may overtake, because a delay does not hold back a key.
+    reminders: BTreeSet<u64>,
     held: Vec<Delivery>,
     /// The latest delivery of each key.
     latest: BTreeMap<String, Delivery>,
@@ -90,6 +92,7 @@ impl Workload {
         world.memory_bytes_max = rng.pick(&[0, 5_000, 1 << 20, 1 << 20]);
         world.request.bytes_max = rng.pick(&[150, 1 << 20]);
         world.policy.waits_at_gap = rng.one_in(2);
+        world.policy.delay_holds_key = rng.one_in(2);
         world.policy.outage_ms_max = rng.pick(&[0, 5_000]);
         world.fail_over();
         Self {
@@ -99,6 +102,7 @@ impl Workload {
             rng,
             published: Vec::new(),
             unfinished: BTreeSet::new(),
+            reminders: BTreeSet::new(),
             held: Vec::new(),
             latest: BTreeMap::new(),
         }
@@ -177,7 +181,11 @@ impl Workload {
         }));
         for (key, delay_ms) in &records {
             let key = (key != ".").then(|| key.clone());
-            self.unfinished.insert(self.published.len() as u64);
+            let offset = self.published.len() as u64;
+            self.unfinished.insert(offset);
+            if *delay_ms > 0 && !world.policy.delay_holds_key {
+                self.reminders.insert(offset);
+            }
             self.published.push((key, world.now.wall.0 + delay_ms));
         }
         world.batch_options.codec = rng.pick(&[Codec::None, Codec::Snappy]);
@@ -200,7 +208,7 @@ impl Workload {
     /// Whether the unfinished message at `offset` holds back its successors. A dead letter of an unordered partition does not.
     fn blocks(&self, offset: u64) -> bool {
         let state = &self.world.partition.as_ref().unwrap().state;
-        !self.changes_contract || state.has_row(offset)
+        (!self.changes_contract || state.has_row(offset)) && !self.reminders.contains(&offset)
     }
 
     fn lease(&mut self) {
@@ -222,7 +230,7 @@ impl Workload {
                 if !self.changes_contract
                     && let Some(previous) = self.latest.insert(name, delivery.clone())
                 {
-                    assert!(previous.offset() <= offset);
+                    assert!(previous.offset() <= offset || self.reminders.contains(&offset));
                     assert_eq!(
                         self.world.try_settle(&previous, Outcome::Extend(100)),
                         Err(Rejection::StaleReceipt)

@@ -172,10 +172,12 @@ impl World {
                 secret: (1, 2),
                 redrives: Vec::new(),
                 former_dead_letter_topics: None,
+                default_order: Default::default(),
             },
             policy: RetryPolicy {
                 contract,
                 pauses_after_last_attempt: contract.is_ordered(),
+                delay_holds_key: true,
                 waits_at_gap: false,
                 outage_ms_max: 0,
                 is_paused: false,
@@ -279,6 +281,7 @@ impl World {
             source: self.image.topic_named("default", "others").unwrap().id,
             kind: SubscriptionKind::Share,
             start_offsets: Vec::new(),
+            default_order: Default::default(),
         };
         let image = &self.image;
         let defaults = TopicDefaults::default();

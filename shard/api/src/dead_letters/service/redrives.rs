@@ -6,6 +6,7 @@
 //! 2. A redrive is marked as completed only after every retry log has reported its completion.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corelog_engine::controller;
@@ -137,7 +138,7 @@ impl Redrives<'_> {
         self.with_redrive_capacity(redrive.origin, check).await?;
         let subscriptions = self.service.subscriptions();
         subscriptions
-            .subscribe(shadow, source, SubscriptionKind::Shadow, None)
+            .subscribe(shadow, source, SubscriptionKind::Shadow, &BTreeMap::new())
             .await
     }
 

@@ -35,10 +35,12 @@ pub(crate) fn ask_as_broker<O: Operation<Action = ShareAction>>(
 }
 
 impl DeadLetters<'_> {
-    /// Counts the stored dead letters of a subscription that are wanted and wait for a redrive. Stops reading at `deadline`.
+    /// Counts the stored dead letters of a subscription that are wanted and wait for a redrive. Reads only the topic `within`, if
+    /// that is given, and stops at `deadline`.
     pub(crate) async fn count_waiting(
         self,
         retry_topic: TopicId,
+        within: Option<TopicId>,
         secret: (u64, u64),
         is_wanted: &dyn Fn(&DeadLetter) -> bool,
         deadline: Monotonic,
@@ -54,7 +56,8 @@ impl DeadLetters<'_> {
             retry_topic.map(|topic| image.dead_letter_topics(topic))
         });
         let mut count = 0;
-        for topic in topics.unwrap_or_default() {
+        let is_read = |topic: &TopicId| within.is_none_or(|within| within == *topic);
+        for topic in topics.into_iter().flatten().filter(is_read) {
             for partition in service.topics().partition_ids(topic) {
                 let describe =
                     service.send_as_broker(partition, Request::DescribePartition(partition));

@@ -120,7 +120,7 @@ pub(crate) async fn of_deletion(context: &RequestContext, group: &str) -> Result
         return Err(Rejection::GroupIdNotFound.into());
     }
     // The preview fails like the deletion, which members that leave in between could otherwise pass uncounted.
-    if description.has_blocking_members() {
+    if !description.members.is_empty() {
         return Err(Rejection::NonEmptyGroup.into());
     }
     let mut clauses = Clauses::new("deleting", group, None);

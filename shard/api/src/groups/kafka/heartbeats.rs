@@ -4,7 +4,7 @@ use corelog_engine::group::{MemberHeartbeat, MemberStatus};
 use corelog_engine::metadata::GroupType;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::DescribeGroup;
-use corelog_engine::share::SubscriptionKind;
+use corelog_engine::share::DefaultOrder;
 use corelog_engine::tenant::TopicAccess;
 use corelog_net::kafka::group_heartbeats::{
     consumer_heartbeat, consumer_response, described_group, described_share_group, share_heartbeat,
@@ -66,7 +66,12 @@ pub(crate) fn consumer(
 
 /// ShareGroupHeartbeat. The group subscribes to a topic before a member receives its partitions, so a
 /// group that starts at the latest offset gets every record that is published after the assignment.
-pub(crate) fn share(call: Call, client_id: &str, request: ShareGroupHeartbeatRequest) -> Pending {
+pub(crate) fn share(
+    call: Call,
+    client_id: &str,
+    default_order: DefaultOrder,
+    request: ShareGroupHeartbeatRequest,
+) -> Pending {
     let group = request.group_id.clone();
     let member_id = request.member_id.clone();
     let subscribes = !request.skip_subscribe;
@@ -86,7 +91,7 @@ pub(crate) fn share(call: Call, client_id: &str, request: ShareGroupHeartbeatReq
                 if service.permits_topic(TopicAccess::Read, assigned.topic)
                     && let Err(error) = service
                         .subscriptions()
-                        .subscribe(&group, assigned.topic, SubscriptionKind::Share, None)
+                        .join(&group, assigned.topic, None, default_order)
                         .await
                     && (error.rejection.is_retriable()
                         || matches!(error.rejection, Rejection::WrongGroupType(_)))

@@ -18,6 +18,7 @@ use futures_util::future::LocalBoxFuture;
 use super::connection::Connection;
 use super::sasl;
 use crate::kafka::call::{Call, Disconnect, ErasedResponse, Pending, ResponseAction};
+use crate::kafka::client_library::Kind;
 use crate::{cluster, fetch, groups, mirror, payloads, share, tenants, topics, transactions};
 
 /// Whether later requests of the connection wait until this one completes. Fetch responses can be
@@ -181,6 +182,7 @@ pub(super) async fn handle_request(
         ApiKey::ShareGroupHeartbeat => groups::kafka::heartbeats::share(
             call,
             &client_id.unwrap_or_default(),
+            share::kafka::default_order(connection.library.kind() == Kind::Native),
             decode(body, version)?,
         ),
         ApiKey::ShareGroupDescribe => {

@@ -145,12 +145,8 @@ async fn describe_topic(
     let sources = service.partitions().describe(logs.keys()).await;
     let is_shadow = logs.keys().any(|source| shadowed.contains(&source.topic));
     // Only under this contract can a moved key be finished while earlier messages of its source are not.
-    let passes_keys = logs.keys().next().is_some_and(|source| {
-        service.catalog(|catalog| {
-            let topic = catalog.topic(source.topic);
-            topic.is_ok_and(|topic| topic.settings.contract() == Contract::PauseKey)
-        })
-    });
+    let order = (logs.values().next()).and_then(|log| service.subscriptions().order(log.topic));
+    let passes_keys = order.is_some_and(|order| order.contract == Contract::PauseKey);
     let has_cutovers = logs
         .keys()
         .next()
@@ -363,7 +359,7 @@ async fn alter_topic(
     {
         match service
             .subscriptions()
-            .subscribe_at(group, source.topic, &offsets)
+            .subscribe(group, source.topic, SubscriptionKind::Share, &offsets)
             .await
         {
             Ok(topic) => {
@@ -439,7 +435,9 @@ async fn require_empty(
     if described.state != GroupState::Dead || access == GroupAccess::Delete {
         require_type(&described, GroupType::Share)?;
     }
-    if described.has_blocking_members() {
+    // A worker that is listed may still run, and would subscribe again.
+    let has_worker = access == GroupAccess::Delete && !described.members.is_empty();
+    if has_worker || described.has_blocking_members() {
         Err(Rejection::NonEmptyGroup.into())
     } else {
         Ok(())

@@ -40,9 +40,8 @@ impl ShareGroups<'_> {
         let mut logs = self.selected_logs(group, topic, partition).await?;
         if key.is_some() {
             let is_ordered = |log: &RetryLog| {
-                let source = log.source.topic;
-                let shard = &self.service.shard;
-                match shard.image(|image| Some(image.topic(source)?.settings.contract())) {
+                let order = self.service.subscriptions().order(log.log.topic);
+                match order.map(|order| order.contract) {
                     Some(Contract::PauseKey) => true,
                     Some(Contract::PausePartition) => partition.is_some(),
                     Some(Contract::DeadLetter | Contract::ConvergeByVersion) | None => false,
@@ -51,7 +50,7 @@ impl ShareGroups<'_> {
             retain_yielding(&mut logs, is_ordered).await;
             if logs.is_empty() {
                 return Err(invalid(
-                    "nothing was retried, because the retries of a key can be found only in a topic with corelog.order=key, and none of the selected topics that the user may read has it; omit the key to retry the whole topic, or one partition",
+                    "nothing was retried, because the retries of a key can be found only under corelog.order=key, which the group has in none of the selected topics that the user may read; omit the key to retry the whole topic, or one partition",
                 ));
             }
         }

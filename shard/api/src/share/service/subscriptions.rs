@@ -17,7 +17,7 @@ use corelog_engine::operation::ToLeader;
 use corelog_engine::partition::query::PauseExpiry;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::request::{ClaimShareGroup, FindOffset};
-use corelog_engine::share::SubscriptionKind;
+use corelog_engine::share::{DefaultOrder, GroupOrder, SubscriptionKind};
 use corelog_engine::tenant::{Action, GroupAccess, TopicAccess};
 use corelog_runtime::sleep;
 
@@ -49,6 +49,15 @@ pub struct RetryLog {
     pub kind: SubscriptionKind,
 }
 
+/// Where a new subscription starts.
+#[derive(Default)]
+struct Start {
+    /// In some partitions.
+    offsets: BTreeMap<PartitionIndex, Offset>,
+    /// In the others. `None` stands for the group's `share.auto.offset.reset`.
+    from: Option<OffsetQuery>,
+}
+
 /// The subscriptions of groups to topics, and the ids of their retry logs.
 #[derive(Clone, Copy)]
 pub struct Subscriptions<'a> {
@@ -63,33 +72,64 @@ impl Service {
 }
 
 impl Subscriptions<'_> {
-    /// Returns the retry topic of a group's subscription to `source`, which is created if it is missing.
+    /// Returns the retry topic from which a worker fetches the messages of `source`, and subscribes its group if necessary.
+    /// The group's first worker decides where it starts, unless `from` is `None`, and its default order.
+    pub async fn join(
+        self,
+        group: &str,
+        source: TopicId,
+        from: Option<OffsetQuery>,
+        default_order: DefaultOrder,
+    ) -> Result<TopicId, DetailedRejection> {
+        let found = self.find(group, source, SubscriptionKind::Share)?;
+        let is_decided = |retry_topic: &TopicId| {
+            let order = |image: &Image| Some(image.subscription(*retry_topic)?.default_order);
+            self.service.shard.image(order) != Some(DefaultOrder::Undecided)
+        };
+        if let Some(retry_topic) = found.filter(is_decided) {
+            return Ok(retry_topic);
+        }
+        let first_fetch = async {
+            let start = Start {
+                from,
+                ..Start::default()
+            };
+            let kind = SubscriptionKind::Share;
+            let retry_topic = self
+                .create(group, source, kind, start, default_order)
+                .await?;
+            let (tenant, group) = (self.service.principal().tenant.clone(), group.to_owned());
+            let plan = move |image: &Image| {
+                controller::decide_default_order(image, &tenant, &group, default_order)
+            };
+            if !self.service.shard.image(&plan).is_empty() {
+                self.service
+                    .propose(move |image, _| Ok(plan(image)))
+                    .await?;
+            }
+            Ok(retry_topic)
+        };
+        // Boxed to keep the future of each fetch small.
+        Box::pin(first_fetch).await
+    }
+
+    /// Returns the retry topic of a group's subscription to `source`, which is created if it is missing. A share group then starts at
+    /// `offsets`, and in other partitions at its `share.auto.offset.reset`.
     pub async fn subscribe(
         self,
         group: &str,
         source: TopicId,
         kind: SubscriptionKind,
-        from: Option<OffsetQuery>,
-    ) -> Result<TopicId, DetailedRejection> {
-        match self.find(group, source, kind)? {
-            Some(retry_topic) => Ok(retry_topic),
-            // Boxed to keep the future of each fetch small.
-            None => Box::pin(self.create(group, source, kind, from, &BTreeMap::new())).await,
-        }
-    }
-
-    /// Like [`Self::subscribe`] for a share group, with explicit start offsets for some partitions.
-    pub async fn subscribe_at(
-        self,
-        group: &str,
-        source: TopicId,
         offsets: &BTreeMap<PartitionIndex, Offset>,
     ) -> Result<TopicId, DetailedRejection> {
-        let kind = SubscriptionKind::Share;
-        match self.find(group, source, kind)? {
-            Some(retry_topic) => Ok(retry_topic),
-            None => self.create(group, source, kind, None, offsets).await,
+        if let Some(retry_topic) = self.find(group, source, kind)? {
+            return Ok(retry_topic);
         }
+        let start = Start {
+            from: None,
+            offsets: offsets.clone(),
+        };
+        Box::pin(self.create(group, source, kind, start, DefaultOrder::Undecided)).await
     }
 
     fn find(
@@ -110,8 +150,8 @@ impl Subscriptions<'_> {
         group: &str,
         source: TopicId,
         kind: SubscriptionKind,
-        from: Option<OffsetQuery>,
-        explicit: &BTreeMap<PartitionIndex, Offset>,
+        Start { offsets, from }: Start,
+        default_order: DefaultOrder,
     ) -> Result<TopicId, DetailedRejection> {
         let cluster = self.service.with_routing(Routing::Cluster);
         // Another broker may have just created the subscription or changed the start position.
@@ -133,13 +173,14 @@ impl Subscriptions<'_> {
             SubscriptionKind::Shadow | SubscriptionKind::Consumer => Vec::new(),
         };
         for (offset, index) in start_offsets.iter_mut().zip((0..).map(PartitionIndex)) {
-            *offset = explicit.get(&index).copied().unwrap_or(*offset);
+            *offset = offsets.get(&index).copied().unwrap_or(*offset);
         }
         let request = SubscriptionRequest {
             group: group.to_owned(),
             source,
             kind,
             start_offsets,
+            default_order,
         };
         let plan = move |image: &Image, defaults: &TopicDefaults| {
             controller::subscribe(image, &request, defaults, &mut random_id)
@@ -218,6 +259,13 @@ impl Subscriptions<'_> {
                 .filter(is_own)
                 .map(|topic| topic.id)
         })
+    }
+
+    /// The order of the subscription that owns a retry topic, unless that has been deleted.
+    pub fn order(self, retry_topic: TopicId) -> Option<GroupOrder> {
+        self.service
+            .shard
+            .image(|image| image.group_order(retry_topic))
     }
 
     /// A group's subscriptions to topics that the principal may describe.
@@ -335,7 +383,7 @@ impl Subscriptions<'_> {
     pub fn has_cutovers(self, source: TopicId) -> bool {
         self.service
             .shard
-            .image(|image| image.slot_map(source).is_some_and(|map| map.epoch() > 0))
+            .image(|image| image.topic(source).is_some_and(Topic::has_cutover))
     }
 
     /// HTTP workers do not leave the group, so only their leases and fetches show that they are running. After a deletion, such a worker

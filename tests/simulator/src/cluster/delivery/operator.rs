@@ -252,6 +252,7 @@ impl World {
             } else {
                 starts.clone()
             },
+            default_order: Default::default(),
         };
         let image = &self.consensus.image;
         let defaults = self.topic_defaults();

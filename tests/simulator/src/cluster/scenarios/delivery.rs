@@ -188,6 +188,7 @@ fn set_up(world: &mut World) -> Result<Vec<Queue>, Violation> {
         source: sources[0].topic,
         kind: SubscriptionKind::Share,
         start_offsets: Vec::new(),
+        default_order: Default::default(),
     };
     let image = &world.consensus.image;
     let defaults = TopicDefaults::default();

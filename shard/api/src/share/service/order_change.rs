@@ -1,5 +1,5 @@
-//! Refuses a change of `corelog.order` or `corelog.after_last_attempt` that a share group could not apply at once, or that would
-//! leave it with dead letters that it can no longer redrive.
+//! Refuses a change of a topic's or a group's `corelog.order`, or of `corelog.after_last_attempt`, that a share group could not apply
+//! at once, or that would leave it with dead letters that it can no longer redrive.
 //!
 //! The groups keep running, so an obstacle can arise between the check and the change. The partition then reports the stall
 //! `order_change` until the obstacle is gone.
@@ -8,18 +8,17 @@ use std::time::Duration;
 
 use corelog_engine::controller::TopicChange;
 use corelog_engine::ids::TopicId;
-use corelog_engine::metadata::{Setting, TopicSettings};
+use corelog_engine::metadata::{GroupConfig, GroupConfigChange, Image, Setting, TopicSettings};
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::share::{
-    Contract, DeadLetter, DescribeShare, ShareStatus, Subscription, SubscriptionKind,
+    Contract, DeadLetter, DescribeShare, GroupOrder, ShareStatus, SubscriptionKind,
 };
-use corelog_engine::tenant::{Action, GroupAccess};
 use corelog_engine::time::Monotonic;
 use corelog_net::text::counted;
 use corelog_runtime::timeout;
 use corelog_tuning::quantity::Unit;
 
-use super::Topics;
+use super::ShareGroups;
 use crate::dead_letters::service::waiting::{Count, ask_as_broker};
 use crate::mesh::ToSupport;
 use crate::service::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
@@ -34,16 +33,16 @@ const COUNT_MS_MAX: u64 = 10_000;
 /// The settings that decide what waits for a failed message.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Ordering {
-    /// `None` if the topic is unordered.
+    /// `None` if the group is unordered.
     order: Option<Contract>,
     pauses: bool,
 }
 
 impl Ordering {
-    fn of(settings: &TopicSettings) -> Self {
+    fn of(order: GroupOrder) -> Self {
         Self {
-            order: Some(settings.contract()).filter(|contract| contract.is_ordered()),
-            pauses: settings.pauses_after_last_attempt(),
+            order: Some(order.contract).filter(|contract| contract.is_ordered()),
+            pauses: order.pauses_after_last_attempt,
         }
     }
 
@@ -65,35 +64,68 @@ enum Obstacle {
     Unavailable(Rejection),
 }
 
-impl Topics<'_> {
-    /// Checks an authorized change against the state of the topic's share groups.
-    pub(super) async fn check_order_change(
+/// A subscription whose ordering a change would make stricter or different.
+struct Reordered {
+    retry_topic: TopicId,
+    tenant: String,
+    topic: String,
+    group: String,
+    kind: SubscriptionKind,
+    secret: (u64, u64),
+    old: Ordering,
+    new: Ordering,
+}
+
+impl Reordered {
+    /// Compares a subscription with what it would be under the given new settings. Returns `None` if nothing needs a check.
+    fn find(
+        image: &Image,
+        retry_topic: TopicId,
+        topic_settings: Option<&TopicSettings>,
+        group_config: Option<&GroupConfig>,
+    ) -> Option<Self> {
+        let (subscription, source, config) = image.subscription_settings(retry_topic)?;
+        let old = Ordering::of(subscription.order(&source.settings, config));
+        let new = Ordering::of(subscription.order(
+            topic_settings.unwrap_or(&source.settings),
+            group_config.unwrap_or(config),
+        ));
+        let is_changed = old.order != new.order || (new.pauses && !old.pauses);
+        (is_changed && subscription.kind != SubscriptionKind::Consumer).then(|| Self {
+            retry_topic,
+            tenant: source.tenant.clone(),
+            topic: source.name.clone(),
+            group: subscription.group.clone(),
+            kind: subscription.kind,
+            secret: subscription.secret,
+            old,
+            new,
+        })
+    }
+
+    fn setting(&self) -> &'static str {
+        if self.old.order == self.new.order {
+            Setting::AfterLastAttempt.name()
+        } else {
+            Setting::Order.name()
+        }
+    }
+}
+
+impl ShareGroups<'_> {
+    /// Checks an authorized change of a topic against the state of its share groups.
+    pub(crate) async fn check_topic_order(
         self,
         change: &TopicChange,
     ) -> Result<(), DetailedRejection> {
         let names = [Setting::Order.name(), Setting::AfterLastAttempt.name()];
-        let mut listed = change.settings.iter();
-        if !change.replaces_settings && !listed.any(|(name, _)| names.contains(&name.as_str())) {
+        if !(change.settings.iter()).any(|(name, _)| names.contains(&name.as_str())) {
             return Ok(());
         }
         let service = &self.service.with_routing(Routing::Cluster);
         // Another broker may have just subscribed a group.
         service.refresh_metadata().await?;
-        let found = service.shard.image(|image| {
-            let topic = image.topic(change.topic)?;
-            let retry_topics = image.retry_topics_on(topic.id);
-            let subscriptions = retry_topics
-                .filter_map(|retry| Some((retry.id, image.subscription(retry.id)?.clone())))
-                .filter(|(_, subscription)| subscription.kind != SubscriptionKind::Consumer);
-            let names = (topic.tenant.clone(), topic.name.clone());
-            Some((
-                names,
-                Ordering::of(&topic.settings),
-                Vec::from_iter(subscriptions),
-            ))
-        });
-        let ((tenant, topic), old, subscriptions) = found.ok_or(Rejection::UnknownTopicId)?;
-        if subscriptions.is_empty() {
+        if (service.shard).image(|image| image.retry_topics_on(change.topic).next().is_none()) {
             return Ok(());
         }
         let preview = TopicChange {
@@ -101,59 +133,68 @@ impl Topics<'_> {
             ..change.clone()
         };
         let message = |reply| ToSupport::AlterTopic(preview, reply);
-        let new = Ordering::of(&service.shard.call_support(message).await?.settings);
-        let setting = if old.order != new.order {
-            Setting::Order
-        } else if new.pauses && !old.pauses {
-            Setting::AfterLastAttempt
-        } else {
+        let settings = service.shard.call_support(message).await?.settings;
+        let reordered = service.shard.image(|image| {
+            let retry_topics = image.retry_topics_on(change.topic);
+            retry_topics
+                .filter_map(|retry| Reordered::find(image, retry.id, Some(&settings), None))
+                .collect()
+        });
+        let subject = |reordered: &Reordered| format!("topic {}", reordered.topic);
+        check_each(service, reordered, subject).await
+    }
+
+    /// Checks an authorized change of a group's settings against its state. The metadata must be fresh.
+    pub(crate) async fn check_group_order(
+        self,
+        change: &GroupConfigChange,
+    ) -> Result<(), DetailedRejection> {
+        if !(change.values.iter()).any(|(name, _)| name == Setting::Order.name()) {
             return Ok(());
-        };
-        let check = Check {
-            service,
-            old,
-            new,
-            count_until: service.shard.now().monotonic.plus_ms(COUNT_MS_MAX),
-        };
-        for (retry_topic, subscription) in &subscriptions {
-            let Err(obstacle) = check.group(*retry_topic, subscription).await else {
-                continue;
-            };
-            let name = &subscription.group;
-            let is_visible = service.sees_all_tenants()
-                || (tenant == service.principal().tenant
-                    && service.permits(Action::Group(GroupAccess::Describe, name)));
-            let group = if is_visible {
-                format!("share group {name:.256}")
-            } else {
-                String::from("a share group that you may not describe")
-            };
-            let (rejection, reason) = obstacle.explain(&group);
-            let detail = format!(
-                "cannot change {} of topic {topic}, because {reason}",
-                setting.name()
-            );
-            return Err(DetailedRejection::new(rejection, detail));
         }
-        Ok(())
+        let service = &self.service.with_routing(Routing::Cluster);
+        let reordered = service.shard.image(|image| {
+            let config = image.changed_group_config(change)?;
+            let retry_topics = image.retry_topics_of(service.viewed_tenant(), &change.group);
+            let found = retry_topics
+                .filter_map(|retry| Reordered::find(image, retry.id, None, Some(&config)));
+            Ok::<_, DetailedRejection>(found.collect())
+        })?;
+        let subject = |reordered: &Reordered| format!("group {:.256}", reordered.group);
+        check_each(service, reordered, subject).await
     }
 }
 
-struct Check<'a> {
-    service: &'a Service,
-    old: Ordering,
-    new: Ordering,
-    count_until: Monotonic,
+/// Fails for the first subscription that has an obstacle. `subject` names the topic or group whose settings change.
+async fn check_each(
+    service: &Service,
+    subscriptions: Vec<Reordered>,
+    subject: fn(&Reordered) -> String,
+) -> Result<(), DetailedRejection> {
+    let count_until = service.shard.now().monotonic.plus_ms(COUNT_MS_MAX);
+    for reordered in &subscriptions {
+        let Err(obstacle) = reordered.check(service, count_until).await else {
+            continue;
+        };
+        let group = service.visible_group("share group", &reordered.tenant, &reordered.group);
+        let (rejection, reason) = obstacle.explain(&group);
+        let detail = format!(
+            "cannot change {} of {}, because {reason}",
+            reordered.setting(),
+            subject(reordered)
+        );
+        return Err(DetailedRejection::new(rejection, detail));
+    }
+    Ok(())
 }
 
-impl Check<'_> {
-    async fn group(
-        &self,
-        retry_topic: TopicId,
-        subscription: &Subscription,
-    ) -> Result<(), Obstacle> {
+impl Reordered {
+    async fn check(&self, service: &Service, count_until: Monotonic) -> Result<(), Obstacle> {
         let Self {
-            service, old, new, ..
+            retry_topic,
+            old,
+            new,
+            ..
         } = *self;
         let logs = service.topics().partition_ids(retry_topic);
         let describe = |log| ask_as_broker(service, log, DescribeShare);
@@ -184,18 +225,14 @@ impl Check<'_> {
 
         // A shadow group accepts a redrive under any order.
         let unredriven = sum(|status| status.totals.unredriven());
-        if !new.pauses || unredriven == 0 || subscription.kind == SubscriptionKind::Shadow {
+        if !new.pauses || unredriven == 0 || self.kind == SubscriptionKind::Shadow {
             return Ok(());
         }
         // That total includes dead letters that were skipped or deleted, for which there would be no remedy.
         let is_stranded = |dead_letter: &DeadLetter| new.strands(dead_letter);
         let dead_letters = service.dead_letters();
-        let counted = dead_letters.count_waiting(
-            retry_topic,
-            subscription.secret,
-            &is_stranded,
-            self.count_until,
-        );
+        let counted =
+            dead_letters.count_waiting(retry_topic, None, self.secret, &is_stranded, count_until);
         let pending = sum(|status| status.dead_letters_pending);
         Err(Obstacle::DeadLetters(
             match counted.await.map_err(Obstacle::Unavailable)? {
