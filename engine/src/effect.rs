@@ -1,6 +1,6 @@
 //! The inputs (events) and outputs (effects) of a core's state machine.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::{Drain, Vec};
 
 use crate::context::{Acknowledgment, PartitionEffect};
@@ -13,6 +13,7 @@ use crate::partition::protocol::{ControlRequest, PeerBody, PeerMessage, ReplicaR
 use crate::request::{Change, Published, Request, RequestId, RequestResult, Response, WatcherId};
 use crate::share::ShareAction;
 use crate::store::{StoreId, StoreRequest, StoreResult};
+use crate::tenant::Quota;
 
 pub use crate::report::Report;
 
@@ -70,6 +71,8 @@ pub enum Event {
     Transferred(TransferOutcome),
     /// How many more bytes each tenant with a quota of stored bytes may store, as of the latest usage report.
     StorageHeadroom(BTreeMap<TenantId, u64>),
+    /// The quotas of bytes that their tenants have nearly used up, as of the latest usage report.
+    NearlyFullQuotas(BTreeSet<(TenantId, Quota)>),
     /// The number of groups that each tenant has on the other cores of the cluster.
     RemoteGroups(BTreeMap<TenantId, u64>),
     /// Time has passed; see `CoreState::next_wake`.

@@ -14,13 +14,16 @@ pub struct Settings {
     /// How long an empty group waits for more members after the first one joins, in milliseconds
     /// (Kafka: `group.initial.rebalance.delay.ms`).
     pub initial_rebalance_delay_ms: u64,
-    /// How long the offsets of an empty group are retained, in milliseconds (Kafka:
+    /// How long unused offsets are retained unless they hold unread messages, in milliseconds (Kafka:
     /// `offsets.retention.minutes`).
     pub offsets_retention_ms: u64,
-    /// How long a group with no members and no offsets is retained, in milliseconds.
+    /// A consumer group abandons a topic that it has neither read nor committed to for this many milliseconds. A group without
+    /// any commit holds messages of at most this age.
+    pub abandoned_after_ms: u64,
+    /// How long a group with no members, offsets and subscriptions is retained, in milliseconds.
     pub empty_group_retention_ms: u64,
     /// No offsets or groups expire for this many milliseconds after loading, so that a wall clock
-    /// that was wrong at startup can be corrected first.
+    /// that was wrong at startup can be corrected first. Members get as long to return to a topic whose offsets are due to expire.
     pub expiry_grace_ms: u64,
     /// Accepted session timeouts, in milliseconds.
     pub session_timeout_ms: RangeInclusive<u32>,
@@ -48,6 +51,7 @@ impl Default for Settings {
         Self {
             initial_rebalance_delay_ms: 100,
             offsets_retention_ms: 7 * 24 * 3_600_000,
+            abandoned_after_ms: 3 * 24 * 3_600_000,
             empty_group_retention_ms: 600_000,
             expiry_grace_ms: 600_000,
             session_timeout_ms: limits::SESSION_TIMEOUT_MS,

@@ -100,7 +100,7 @@ impl Subsystems {
             scrubber: Scrubber::default(),
             cleaner: Cleaner::default(),
             share_cursors: ShareCursors::default(),
-            surveys: Surveys::default(),
+            surveys: Surveys::new(settings.group.abandoned_after_ms),
             cutovers: Cutovers::default(),
             journal: Journals::new(settings.journal, settings.core, env.drives.len()),
             fetches: Fetches::new(settings),
@@ -233,6 +233,9 @@ impl Subsystems {
                 }
             }
             Event::Transferred(outcome) => partitions.on_transferred(outcome, cx),
+            Event::NearlyFullQuotas(quotas) => {
+                self.surveys.set_nearly_full_quotas(quotas, &cx.env.image)
+            }
             Event::RemoteGroups(groups) => self.coordinators.set_remote_groups(groups),
             Event::StorageHeadroom(headroom) => self.shares.set_storage_headroom(headroom, cx.env),
             Event::Tick => self.on_tick(cx),

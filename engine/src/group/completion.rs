@@ -74,6 +74,9 @@ impl Group {
             Change::Incremental => self.complete_incremental_write(result, ctx),
             Change::GenerationsReserved(up_to) => self.complete_reservation(up_to, result, ctx),
             Change::Starts(value) => self.progress.record.on_appended(value, result.is_ok()),
+            Change::Subscriptions(topics) => {
+                self.on_subscriptions_appended(topics, result.is_ok(), ctx)
+            }
             Change::Deletion(id) => self.deletion_failed(id, result, ctx),
             Change::TopicPurged(_) | Change::Barrier(_) | Change::Snapshot => {}
         }
@@ -95,7 +98,6 @@ impl Group {
 
     /// Starts the sessions of the members restored from the log.
     pub(super) fn finish_loading(&mut self, ctx: &mut Context<'_>) {
-        self.progress.is_inherited = true;
         if let Some(group) = &mut self.incremental {
             group.finish_loading(ctx.now.monotonic);
         }

@@ -2,10 +2,7 @@
 
 use alloc::string::String;
 use alloc::vec::Vec;
-use core::iter::successors;
-use core::ops::Bound::{Excluded, Unbounded};
 
-use super::offsets::topic_range;
 use super::state::Group;
 use crate::group::request::{GroupDescription, GroupListing, GroupState, MemberDescription};
 use crate::ids::{Generation, TopicId};
@@ -41,13 +38,7 @@ impl Group {
     }
 
     fn listed_topics(&self) -> Option<Vec<TopicId>> {
-        let first = self.offsets.keys().next().map(|partition| partition.topic);
-        let topics = successors(first, |topic| {
-            let later = (Excluded(*topic_range(*topic).end()), Unbounded);
-            let (partition, _) = self.offsets.range(later).next()?;
-            Some(partition.topic)
-        });
-        let topics = Vec::from_iter(topics.take(GroupListing::TOPICS_MAX + 1));
+        let topics = Vec::from_iter(self.topics().take(GroupListing::TOPICS_MAX + 1));
         (topics.len() <= GroupListing::TOPICS_MAX).then_some(topics)
     }
 

@@ -123,6 +123,14 @@ impl Group {
         self.incremental.is_none() && self.protocol == STREAMS_PROTOCOL
     }
 
+    /// Whether the coordinator cannot tell which topics the members of a classic group read.
+    pub(super) fn has_opaque_members(&self) -> bool {
+        self.members.values().any(|member| {
+            !self.has_consumer_protocol()
+                || subscribed_topics(&member.metadata(&self.protocol)).is_empty()
+        })
+    }
+
     /// The members of a classic group, if they are consumers.
     fn consumers(&self) -> impl Iterator<Item = &Member> {
         let has_consumers = self.has_consumer_protocol();
@@ -134,7 +142,7 @@ impl Group {
     }
 
     /// The topics that the members of a classic or consumer group read.
-    pub(super) fn assigned_topics(&self, image: &Image) -> BTreeSet<TopicId> {
+    fn assigned_topics(&self, image: &Image) -> BTreeSet<TopicId> {
         let mut topics = BTreeSet::new();
         if let Some(group) = self.incremental.as_ref().filter(|group| !group.is_share()) {
             topics.extend(group.topic_ids());
@@ -267,17 +275,17 @@ impl Group {
     }
 
     /// The offset at which the group starts a partition of a grown topic that it has not committed yet. A consumer that starts
-    /// at the latest offset would otherwise skip the messages that arrived while a partition was withheld or reassigned.
+    /// at the latest offset would otherwise skip the messages that arrived while the group was stopped, or while the partition
+    /// was withheld or not yet assigned.
     pub(super) fn initial_offset(&self, id: PartitionId, image: &Image) -> Option<Offset> {
-        let map = image.slot_map(id.topic).filter(|map| map.epoch() > 0)?;
         if self.offsets.contains_key(&id) {
             return None;
         }
-        let starts_at_zero = map.epoch_of(id.partition.get()) > 0
-            && (self.has_topic(id.topic)
-                || self.progress.has_start_in(id.topic)
-                || self.progress.is_added_later(id));
-        let start = self.progress.start_of(id);
+        let cutovers = image.slot_map(id.topic).filter(|map| map.epoch() > 0);
+        let has_started = || self.has_topic(id.topic) || self.progress.has_start_in(id.topic);
+        let starts_at_zero = self.is_added_later(id)
+            || cutovers.is_some_and(|map| map.epoch_of(id.partition.get()) > 0 && has_started());
+        let start = cutovers.and(self.progress.start_of(id));
         start.or(starts_at_zero.then_some(Offset::ZERO))
     }
 

@@ -51,6 +51,8 @@ pub enum GroupEffect {
     Rebalance(RebalanceEvent),
     /// Count a member that was removed after its session timeout or rebalance timeout.
     MemberEvicted,
+    /// Count an abandoned group that has lost offsets to make room.
+    OffsetsEvicted,
 }
 
 /// The effects of one call, in the order in which they were emitted.

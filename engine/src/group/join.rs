@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 use super::Settings;
 use super::pending::{Change, Context};
 use super::rebalance::Phase;
-use super::record::{INCREMENTAL_HEADER, RecordedGroup};
+use super::record::{CBOR_HEADER, RecordedGroup};
 use super::settings::{NAME_BYTES_MAX, PROTOCOLS_MAX};
 use super::state::{Group, Member};
 use crate::group::request::{GroupResponse, Join, JoinOutcome};
@@ -298,7 +298,7 @@ impl Group {
         let recorded = self
             .recorded
             .as_ref()
-            .filter(|recorded| !recorded.starts_with(&INCREMENTAL_HEADER))?;
+            .filter(|recorded| !recorded.starts_with(&CBOR_HEADER))?;
         let group = RecordedGroup::decode(recorded);
         // `recorded` only holds values that this coordinator has encoded or replayed.
         assert!(group.is_ok(), "failed to decode the stored group record");

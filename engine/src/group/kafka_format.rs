@@ -14,7 +14,7 @@ use bytes::{BufMut, Bytes};
 
 use super::id::GroupId;
 use super::incremental::IncrementalGroup;
-use super::record::{INCREMENTAL_HEADER, Key, RecordedGroup, StoredOffset};
+use super::record::{CBOR_HEADER, Key, RecordedGroup, StoredOffset};
 use super::{GroupRecord, ReplayError};
 use crate::ids::{LeaderEpoch, PartitionId, TenantId, TopicId};
 
@@ -56,7 +56,7 @@ impl KafkaRecord {
         let value = match &stored.value {
             None => None,
             Some(value) if partition.is_some() => Some(offset_value(&StoredOffset::decode(value)?)),
-            Some(value) if value.starts_with(&INCREMENTAL_HEADER) => {
+            Some(value) if value.starts_with(&CBOR_HEADER) => {
                 let group = IncrementalGroup::decode_record(value)?;
                 if group.is_share() {
                     return Ok(None);

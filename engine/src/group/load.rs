@@ -6,7 +6,7 @@ use crate::ids::TenantId;
 /// The resource usage of one or more coordinators.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GroupLoad {
-    /// The number of groups.
+    /// The number of groups, without those that have been evicted.
     pub groups: usize,
     /// Estimated memory of groups, members and offsets, in bytes.
     pub bytes: usize,
@@ -35,11 +35,17 @@ impl Coordinator {
     /// The resource usage of this coordinator.
     pub fn load(&self) -> GroupLoad {
         GroupLoad {
-            groups: self.groups.len(),
+            groups: self.groups.len() - self.unused.all_evicted(),
             // Concurrent commits to different coordinators would otherwise each take the free memory.
             bytes: self.bytes + self.outstanding.append_bytes(),
             requests: self.outstanding.requests_waiting(),
         }
+    }
+
+    /// How much memory the groups of the core should free, so that requests do not find it exhausted, in bytes.
+    pub fn excess_bytes(&self) -> usize {
+        let bytes_max = self.settings.bytes_max;
+        (self.other_load.bytes + self.bytes).saturating_sub(bytes_max - bytes_max / 16)
     }
 
     /// Sets the usage of the other coordinators on this core. Call this before handling a request,
@@ -56,7 +62,7 @@ impl Coordinator {
         }
         let own = self.tenant_loads.get(&tenant).copied().unwrap_or_default();
         GroupLoad {
-            groups: self.groups.len() - own.groups,
+            groups: self.load().groups - (own.groups - self.unused.evicted(tenant)),
             bytes: self.bytes - own.bytes,
             requests: self.outstanding.foreign_requests(tenant),
         }

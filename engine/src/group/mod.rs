@@ -20,14 +20,16 @@
 //!    after they are committed to the log, so a restart cannot undo them.
 //! 3. No decision depends on a timer firing on time, and only retention depends on the wall clock.
 //! 4. Each request receives exactly one response, unless it is canceled.
-//! 5. A request reaches only the groups of its tenant, except for [`GroupAction::ListAll`] and [`GroupAction::FindPositions`].
-//! 6. Once loading has finished, `bytes`, `tenant_loads` and `wakes` agree with the groups.
+//! 5. A request reaches only the groups of its tenant, except for [`GroupAction::ListAll`] and those that only brokers send.
+//! 6. Once loading has finished, `bytes`, `tenant_loads`, `unused` and `wakes` agree with the groups.
 
 mod assignment;
 mod describe;
 mod draining;
 mod effect;
+mod eviction;
 mod expiry;
+mod holds;
 mod id;
 mod incremental;
 mod join;
@@ -36,17 +38,18 @@ mod load;
 mod offsets;
 mod completion;
 mod pending;
-mod positions;
 mod progress;
 mod protocol;
 mod rebalance;
 mod record;
 mod replay;
 pub mod request;
+mod retention;
 mod settings;
 mod snapshot;
 mod start_record;
 mod state;
+mod subscriptions;
 #[cfg(test)]
 mod tests;
 mod transactions;
@@ -62,6 +65,7 @@ use crate::invariants::{Checker, invariant_eq};
 
 pub use crate::group_settings::Settings;
 pub use effect::{AppendToken, GroupEffect, GroupEffects, GroupRecord, RebalanceEvent};
+pub use eviction::Evictable;
 pub use incremental::{GroupMetadata, Pattern};
 pub use kafka_format::{KafkaRecord, SUPERSEDED_HEADER};
 pub use load::GroupLoad;
@@ -69,7 +73,9 @@ pub use progress::{GroupProgress, Probe, ProbeRequest, ProbeResponse, WithheldPa
 pub use protocol::{MemberDetails, MemberHeartbeat, MemberStatus, TopicAssignment};
 pub use replay::ReplayError;
 pub use settings::{HTTP_USER_DATA_PREFIX, HTTP_WORKER_PREFIX};
+pub use subscriptions::{Loss, LostMessages, SubscribedTopic};
 
+use self::eviction::Unused;
 use self::expiry::ExpiryClock;
 use self::id::GroupId;
 use self::pending::{Change, Context, PendingAppend, PendingOperations};
@@ -79,8 +85,8 @@ use self::replay::ModifiedKeys;
 pub(crate) use self::settings::NAME_BYTES_MAX;
 use self::settings::{LISTED_BYTES_MAX, RETRY_MS, WAKES_PER_TICK_MAX};
 use self::snapshot::SnapshotWriter;
-use self::state::Group;
-use crate::group::request::{GroupAction, GroupRequest, GroupResponse};
+use self::state::{Group, Standing};
+use crate::group::request::{DeletedRecords, GroupAction, GroupRequest, GroupResponse};
 use crate::ids::{RequestId, TenantId, TopicId};
 use crate::metadata::{Config, GroupType, Image};
 use crate::rejection::{GroupKind, Rejection};
@@ -111,6 +117,7 @@ pub struct Coordinator {
     groups: BTreeMap<GroupId, Group>,
     /// The groups and bytes of each tenant that has groups, once loading has finished.
     tenant_loads: BTreeMap<TenantId, GroupLoad>,
+    unused: Unused,
     /// The next timer of each group, ordered by deadline.
     wakes: BTreeSet<(Monotonic, GroupId)>,
     outstanding: PendingOperations,
@@ -146,6 +153,7 @@ impl Coordinator {
             clock: ExpiryClock::new(now),
             groups: BTreeMap::new(),
             tenant_loads: BTreeMap::new(),
+            unused: Unused::default(),
             wakes: BTreeSet::new(),
             probed_groups: BTreeSet::new(),
             next_probed: None,
@@ -237,9 +245,14 @@ impl Coordinator {
         }
         self.outstanding.register(id, request.tenant());
         let name = GroupId::new(request.tenant(), &request.group);
-        self.wake_if_due(&name, now, out);
-        if let Some(listing) = self.listing(name.tenant, &request.action, metadata.image, now) {
-            return self.context(now, out).reply(id, Ok(listing));
+        self.wake_if_due(&name, metadata.image, now, out);
+        if let Some(response) =
+            self.respond_for_all(name.tenant, &request.action, metadata.image, now, out)
+        {
+            return self.context(now, out).reply(id, Ok(response));
+        }
+        if self.lacks_room_for(&request) {
+            return self.context(now, out).reject(id, Rejection::Overloaded);
         }
         if !self.groups.contains_key(&name) {
             let response = match self.missing_group_response(&request.action) {
@@ -247,7 +260,6 @@ impl Coordinator {
                     return transactions::acknowledge_marker(id, &mut self.context(now, out));
                 }
                 Some(response) => response,
-                None if self.is_full() => Err(Rejection::Overloaded),
                 None => {
                     let group = Group::new(name.clone());
                     self.bytes += group.bytes;
@@ -300,7 +312,7 @@ impl Coordinator {
     }
 
     /// Runs expired timers.
-    pub fn tick(&mut self, now: Now, out: &mut GroupEffects) {
+    pub fn tick(&mut self, image: &Image, now: Now, out: &mut GroupEffects) {
         if self.status != Status::Serving {
             return;
         }
@@ -308,7 +320,7 @@ impl Coordinator {
             match self.wakes.first() {
                 Some((at, name)) if *at <= now.monotonic => {
                     let name = name.clone();
-                    self.wake_if_due(&name, now, out);
+                    self.wake_if_due(&name, image, now, out);
                 }
                 _ => break,
             }
@@ -358,8 +370,8 @@ impl Coordinator {
         out: &mut GroupEffects,
     ) {
         if self.status == Status::Serving {
-            self.with_probes(&probe.group, now, out, |group, _| {
-                group.on_probe(probe, result, image, now.monotonic);
+            self.with_probes(&probe.group, now, out, |group, ctx| {
+                group.on_probe(probe, result, image, ctx);
             });
         }
     }
@@ -414,6 +426,7 @@ impl Coordinator {
         self.outstanding.reject_all(Rejection::NotCoordinator, out);
         self.groups.clear();
         self.tenant_loads.clear();
+        self.unused = Unused::default();
         self.wakes.clear();
         self.bytes = 0;
     }
@@ -424,8 +437,9 @@ impl Coordinator {
         if self.status != Status::Serving || self.purging_topics.contains(&topic) {
             return;
         }
-        let has_offsets = self.groups.values().any(|group| group.has_topic(topic));
-        if has_offsets || self.outstanding.has_commits() {
+        let is_user =
+            |group: &Group| group.has_topic(topic) || group.subscriptions.get(topic).is_some();
+        if self.groups.values().any(is_user) || self.outstanding.has_commits() {
             self.purging_topics.insert(topic);
             self.append_topic_tombstone(topic, now, out);
         }
@@ -448,24 +462,21 @@ impl Coordinator {
             self.with_group(&name, now, &mut Vec::new(), |group, _| {
                 if let Some(incremental) = &mut group.incremental {
                     incremental.is_tenant_deleted = true;
+                    group.next_review = now.monotonic;
                     group.wake_by(now.monotonic);
                 }
             });
         }
     }
 
-    /// The topics with committed or pending offsets in any group. Used after loading to find deleted topics
+    /// The topics with offsets or a subscription in any group. Used after loading to find deleted topics
     /// for [`Coordinator::purge_topic`].
     pub fn topics(&self) -> BTreeSet<TopicId> {
-        let partitions = self.groups.values().flat_map(|group| {
-            let pending = group
-                .pending_offsets
-                .stored
-                .keys()
-                .map(|key| &key.partition);
-            group.offsets.keys().chain(pending)
+        let topics = self.groups.values().flat_map(|group| {
+            let pending = group.pending_offsets.stored.keys();
+            group.topics().chain(pending.map(|key| key.partition.topic))
         });
-        partitions.map(|partition| partition.topic).collect()
+        topics.collect()
     }
 
     /// The sizes that determine whether a snapshot is due.
@@ -500,21 +511,39 @@ impl Coordinator {
         (self.groups.len(), self.bytes)
     }
 
-    /// The number of groups of each tenant that has any.
+    /// The number of groups that count toward the quota of each tenant.
     pub fn groups_by_tenant(&self) -> impl Iterator<Item = (TenantId, usize)> {
         self.tenant_loads
             .iter()
-            .map(|(id, load)| (*id, load.groups))
+            .map(|(id, load)| (*id, load.groups - self.unused.count(*id)))
     }
 
-    /// Whether handling `request` would create a group.
-    pub fn creates_group(&self, request: &GroupRequest) -> bool {
+    /// Whether handling `request` would add a group to the quota of its tenant.
+    pub fn adds_to_quota(&self, request: &GroupRequest) -> bool {
+        self.may_create_group(request) && self.standing_of(request) != Some(Standing::InUse)
+    }
+
+    /// Whether `request` would fail because the core has reached its group limit.
+    pub fn lacks_room_for(&self, request: &GroupRequest) -> bool {
+        self.is_full()
+            && self.may_create_group(request)
+            && matches!(
+                self.standing_of(request),
+                None | Some(Standing::Evicted { .. })
+            )
+    }
+
+    fn may_create_group(&self, request: &GroupRequest) -> bool {
         self.is_serving()
             && !request.action.is_listing()
             && self.missing_group_response(&request.action).is_none()
-            && !self
-                .groups
-                .contains_key(&GroupId::new(request.tenant(), &request.group))
+    }
+
+    fn standing_of(&self, request: &GroupRequest) -> Option<Standing> {
+        let group = self
+            .groups
+            .get(&GroupId::new(request.tenant(), &request.group))?;
+        Some(group.standing)
     }
 
     /// The number of pending requests.
@@ -529,7 +558,7 @@ impl Coordinator {
 
     /// Whether the core has reached its group limit.
     fn is_full(&self) -> bool {
-        (self.other_load.groups + self.groups.len()).saturating_sub(self.discount.groups)
+        (self.other_load.groups + self.load().groups).saturating_sub(self.discount.groups)
             >= self.config.groups_per_core_max
     }
 
@@ -561,24 +590,53 @@ impl Coordinator {
         }
     }
 
-    /// The response to `action`, if it is a listing.
-    fn listing(
-        &self,
+    /// The response to `action`, if it applies to the coordinator instead of one group.
+    fn respond_for_all(
+        &mut self,
         tenant: TenantId,
         action: &GroupAction,
         image: &Image,
         now: Now,
+        out: &mut GroupEffects,
     ) -> Option<GroupResponse> {
         match action {
-            GroupAction::FindPositions(partitions) => Some(GroupResponse::FindPositions(
-                positions::find_lowest(self.groups.values(), partitions, image, &self.clock, now),
-            )),
+            GroupAction::FindPositions(partitions) => {
+                let (groups, ctx) = self.groups_and_context(now, out);
+                let lowest = holds::find_lowest(groups.values(), partitions, image, &ctx);
+                Some(GroupResponse::FindPositions(lowest))
+            }
+            GroupAction::ReportDeleted(deleted) => {
+                self.record_losses(deleted, image, now, out);
+                Some(GroupResponse::ReportDeleted(()))
+            }
             GroupAction::ListAfter(after) => Some(self.list(tenant, after, LISTED_BYTES_MAX)),
             GroupAction::ListAll => {
                 let all = self.groups.keys().map(|id| (id.tenant, (*id.name).into()));
                 Some(GroupResponse::ListAll(all.collect()))
             }
             _ => None,
+        }
+    }
+
+    fn record_losses(
+        &mut self,
+        deleted: &[DeletedRecords],
+        image: &Image,
+        now: Now,
+        out: &mut GroupEffects,
+    ) {
+        let (groups, ctx) = self.groups_and_context(now, out);
+        let losers = groups
+            .values()
+            .filter(|group| !group.find_losses(deleted, image, &ctx).is_empty());
+        let names = Vec::from_iter(losers.map(|group| group.id.clone()));
+        for name in names {
+            self.with_group(&name, now, out, |group, ctx| {
+                for (records, position) in group.find_losses(deleted, image, ctx) {
+                    group.record_loss(records, position, ctx);
+                }
+                group.store_subscriptions(image, ctx);
+            });
         }
     }
 
@@ -640,7 +698,10 @@ impl Coordinator {
             GroupAction::DescribeProgress => {
                 Ok(GroupResponse::DescribeProgress(GroupProgress::default()))
             }
-            GroupAction::ListAfter(_) | GroupAction::ListAll | GroupAction::FindPositions(_) => {
+            GroupAction::ListAfter(_)
+            | GroupAction::ListAll
+            | GroupAction::FindPositions(_)
+            | GroupAction::ReportDeleted(_) => {
                 unreachable!("a listing has no group")
             }
             GroupAction::DeleteGroup | GroupAction::DeleteOffsets(..) => {
@@ -661,7 +722,7 @@ impl Coordinator {
     ) {
         self.probed_groups.insert(name.clone());
         self.with_probes(name, now, out, |group, ctx| {
-            group.inherit_topics(metadata.image);
+            group.follow_members(metadata.image, ctx);
             // The log must lose the starts before it records a new member.
             if group.phase == Phase::Empty {
                 group.forget_starts_if_empty();
@@ -671,6 +732,8 @@ impl Coordinator {
                 group.enforce_draining(&mut action, metadata.image, ctx);
                 Self::dispatch_common(id, action, group, metadata, ctx);
             }
+            group.follow_members(metadata.image, ctx);
+            group.store_subscriptions(metadata.image, ctx);
         });
     }
 
@@ -710,7 +773,7 @@ impl Coordinator {
                 ctx.reply(id, response)
             }
             GroupAction::DescribeProgress => {
-                let progress = group.describe_progress(metadata.image);
+                let progress = group.describe_progress(metadata.image, ctx);
                 ctx.reply(id, Ok(GroupResponse::DescribeProgress(progress)));
             }
             GroupAction::DescribeGroup => {
@@ -718,7 +781,10 @@ impl Coordinator {
                 description.standalone_idle_ms = group.standalone_idle_ms(ctx);
                 ctx.reply(id, Ok(GroupResponse::DescribeGroup(description)));
             }
-            GroupAction::ListAfter(_) | GroupAction::ListAll | GroupAction::FindPositions(_) => {
+            GroupAction::ListAfter(_)
+            | GroupAction::ListAll
+            | GroupAction::FindPositions(_)
+            | GroupAction::ReportDeleted(_) => {
                 unreachable!("a listing has no group")
             }
             // The group could not be converted to the consumer protocol.
@@ -729,12 +795,12 @@ impl Coordinator {
                 ctx.reject(id, Rejection::WrongGroupType(Some(GroupKind::Consumer)))
             }
             GroupAction::CommitInTransaction(commit) => {
-                group.commit_in_transaction(id, *commit, ctx)
+                group.commit_in_transaction(id, *commit, metadata.image, ctx)
             }
             GroupAction::EndTransaction(marker) => group.end_transaction(id, marker, ctx),
             GroupAction::DeleteGroup => group.delete(Some(id), ctx),
             GroupAction::DeleteOffsets(partitions, generation) => {
-                group.delete_offsets(id, generation, partitions, ctx);
+                group.delete_offsets(id, generation, partitions, metadata.image, ctx);
             }
         }
     }
@@ -794,7 +860,12 @@ impl Coordinator {
             now,
             out,
         };
+        let previous_standing = group.standing;
         change(group, &mut ctx);
+        if group.phase != Phase::Empty || !group.pending_members.is_empty() {
+            group.standing = Standing::InUse;
+        }
+        self.unused.update(name, previous_standing, group.standing);
         if group.scheduled_wake.is_none() && group.requested_wake.is_none() {
             group.update_next_wake(&ctx);
         }
@@ -830,6 +901,7 @@ impl Coordinator {
                 self.tenant_loads.insert(name.tenant, load);
             }
             self.bytes -= group.bytes;
+            self.unused.update(name, group.standing, Standing::InUse);
             self.probed_groups.remove(name);
             if let Some(scheduled) = group.scheduled_wake {
                 self.wakes.remove(&(scheduled, name.clone()));
@@ -838,7 +910,7 @@ impl Coordinator {
     }
 
     /// Runs a group's timer if it has expired.
-    fn wake_if_due(&mut self, name: &GroupId, now: Now, out: &mut GroupEffects) {
+    fn wake_if_due(&mut self, name: &GroupId, image: &Image, now: Now, out: &mut GroupEffects) {
         let Some(group) = self.groups.get_mut(name) else {
             return;
         };
@@ -847,13 +919,21 @@ impl Coordinator {
             .take_if(|scheduled| *scheduled <= now.monotonic)
         {
             self.wakes.remove(&(scheduled, name.clone()));
-            self.with_group(name, now, out, |group, ctx| group.wake(ctx));
+            self.with_probes(name, now, out, |group, ctx| group.wake(image, ctx));
         }
     }
 
     /// The context for an operation that is not specific to one group.
     fn context<'a>(&'a mut self, now: Now, out: &'a mut GroupEffects) -> Context<'a> {
-        Context {
+        self.groups_and_context(now, out).1
+    }
+
+    fn groups_and_context<'a>(
+        &'a mut self,
+        now: Now,
+        out: &'a mut GroupEffects,
+    ) -> (&'a BTreeMap<GroupId, Group>, Context<'a>) {
+        let ctx = Context {
             settings: &self.settings,
             config: &self.config,
             outstanding: &mut self.outstanding,
@@ -862,7 +942,8 @@ impl Coordinator {
             other_bytes: self.other_load.bytes + self.bytes,
             now,
             out,
-        }
+        };
+        (&self.groups, ctx)
     }
 
     fn append_topic_tombstone(&mut self, topic: TopicId, now: Now, out: &mut GroupEffects) {
@@ -896,9 +977,11 @@ impl Coordinator {
         self.outstanding.check_invariants(checker);
         let mut total = GroupLoad::default();
         let mut scheduled = 0;
+        let mut in_use = 0;
         for group in checker.walk(self.groups.values()) {
             group.check_invariants(checker);
             total.add_group(group.bytes);
+            in_use += usize::from(group.standing == Standing::InUse);
             scheduled += usize::from(group.scheduled_wake.is_some());
         }
         if self.status == Status::Loading {
@@ -910,6 +993,8 @@ impl Coordinator {
             self.tenant_loads.values().copied().sum::<GroupLoad>(),
             total
         );
+        let counted = self.groups_by_tenant().map(|(_, groups)| groups);
+        invariant_eq!(6, counted.sum::<usize>(), in_use);
         invariant_eq!(6, self.wakes.len(), scheduled);
         for (at, name) in &self.wakes {
             invariant_eq!(

@@ -13,6 +13,7 @@ use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::record::{Key, StoredOffset};
 use super::state::Group;
+use super::subscriptions::Usage;
 use crate::group::request::{
     Commit, CommittedOffset, GroupResponse, MemberFence, OffsetFetch, OffsetToCommit,
 };
@@ -50,7 +51,7 @@ impl Group {
         if !commit.is_reset {
             self.note_standalone_use(ctx);
         }
-        let mut capacity = self.remaining_offset_capacity(ctx);
+        let mut capacity = self.capacity_for(&commit.offsets, image, ctx);
         let mut offsets = Vec::new();
         let mut results = Vec::with_capacity(commit.offsets.len());
         let starts = self.unstored_starts(&commit.offsets);
@@ -80,6 +81,8 @@ impl Group {
                 offsets.push((entry.partition, to_stored_offset(entry, ctx)));
             }
         }
+        let positions = offsets.iter().map(|(id, stored)| (*id, stored.offset));
+        self.note_commit(positions, image, ctx);
         self.append_offsets(id, offsets, results, ctx);
     }
 
@@ -118,6 +121,19 @@ impl Group {
                     Phase::Empty | Phase::PreparingRebalance { .. } | Phase::Stable => Ok(()),
                 }
             }
+        }
+    }
+
+    /// What the group may store once its abandoned topics have made room for `commit`.
+    pub(super) fn capacity_for(
+        &mut self,
+        commit: &[OffsetToCommit],
+        image: &Image,
+        ctx: &mut Context<'_>,
+    ) -> OffsetCapacity {
+        OffsetCapacity {
+            offsets: self.make_room_for(commit, image, ctx),
+            ..self.remaining_offset_capacity(ctx)
         }
     }
 
@@ -239,6 +255,7 @@ impl Group {
         id: RequestId,
         generation: Option<Generation>,
         mut partitions: Vec<PartitionId>,
+        image: &Image,
         ctx: &mut Context<'_>,
     ) {
         if self.deleting {
@@ -255,6 +272,7 @@ impl Group {
         if self.keys_exceed_append(partitions.len(), ctx) {
             return ctx.reject(id, Rejection::RecordListTooLarge);
         }
+        self.unsubscribe_from_deleted(&partitions, image, ctx);
         let results = partitions
             .iter()
             .map(|partition| (*partition, Ok(())))
@@ -281,19 +299,42 @@ impl Group {
         }
     }
 
-    /// Whether the group has offsets of a topic.
-    pub(super) fn has_topic(&self, topic: TopicId) -> bool {
-        self.offsets.range(topic_range(topic)).next().is_some()
-            || self.pending_keys_of(topic).next().is_some()
+    /// Ends the subscriptions to the topics that have no offset besides the `deleted` ones, so that they hold nothing.
+    fn unsubscribe_from_deleted(
+        &mut self,
+        deleted: &[PartitionId],
+        image: &Image,
+        ctx: &mut Context<'_>,
+    ) {
+        let deleted = BTreeSet::from_iter(deleted.iter().copied());
+        for topic in BTreeSet::from_iter(deleted.iter().map(|id| id.topic)) {
+            if self.subscriptions.usage(topic) != Some(Usage::Read)
+                && self.partitions_in(topic).all(|id| deleted.contains(&id))
+            {
+                self.unsubscribe(topic);
+            }
+        }
+        self.store_subscriptions(image, ctx);
     }
 
-    /// Drops the offsets of a topic.
+    /// The partitions of a topic that have a committed offset.
+    pub(super) fn partitions_in(&self, topic: TopicId) -> impl Iterator<Item = PartitionId> {
+        self.offsets.range(topic_range(topic)).map(|(id, _)| *id)
+    }
+
+    pub(super) fn has_offsets_in(&self, topic: TopicId) -> bool {
+        self.partitions_in(topic).next().is_some()
+    }
+
+    /// Whether the group has committed or pending offsets of a topic.
+    pub(super) fn has_topic(&self, topic: TopicId) -> bool {
+        self.has_offsets_in(topic) || self.pending_keys_of(topic).next().is_some()
+    }
+
+    /// Drops the offsets of a topic, and the subscription to it.
     pub(super) fn purge_topic(&mut self, topic: TopicId) {
-        let partitions = self.offsets.range(topic_range(topic));
-        for partition in partitions
-            .map(|(partition, _)| *partition)
-            .collect::<Vec<_>>()
-        {
+        self.purge_subscription(topic);
+        for partition in Vec::from_iter(self.partitions_in(topic)) {
             self.remove_offset(partition);
         }
         for key in Vec::from_iter(self.pending_keys_of(topic)) {

@@ -59,6 +59,8 @@ pub(super) enum Change {
     GenerationsReserved(Generation),
     /// Stores the value of the record of starts, or deletes it.
     Starts(Option<Bytes>),
+    /// Stores or deletes the subscriptions to these topics, which have already changed in memory.
+    Subscriptions(Vec<TopicId>),
     /// Deletes the group and its offsets.
     Deletion(Option<RequestId>),
     /// Removes offsets.

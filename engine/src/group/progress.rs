@@ -30,6 +30,7 @@ use super::rebalance::Phase;
 use super::record::StoredOffset;
 use super::start_record::StartRecord;
 use super::state::Group;
+use super::subscriptions::{SubscribedTopic, Usage};
 use crate::group::request::OffsetToCommit;
 use crate::ids::{LeaderEpoch, Offset, PartitionId, PartitionIndex, TopicId};
 use crate::metadata::{Image, Isolation, OffsetQuery, Topic};
@@ -61,7 +62,7 @@ const STARTS_PER_COMMIT_MAX: usize = 256;
 /// The estimated memory for what is known about one partition, in bytes.
 const ENTRY_BYTES: usize = 128;
 
-/// What keeps added partitions from a consumer group.
+/// What a coordinator knows of a consumer group's topics, besides its offsets.
 #[derive(Clone, Debug, Default, Encode, Decode)]
 pub struct GroupProgress {
     /// The withheld partitions, in order.
@@ -70,6 +71,9 @@ pub struct GroupProgress {
     /// The log ends at which the members have started to read, for lack of a retained committed offset.
     #[n(1)]
     pub starts: BTreeMap<PartitionId, Offset>,
+    /// The topics that the group reads or has read, in order.
+    #[cbor(n(2), skip_if = "Vec::is_empty")]
+    pub subscriptions: Vec<SubscribedTopic>,
 }
 
 /// An added partition, and the first of its sources that it waits for.
@@ -98,7 +102,7 @@ pub struct Probe {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Question {
+pub(super) enum Question {
     /// Where the log ends.
     End,
     /// What time it is on the leader's clock.
@@ -107,6 +111,10 @@ enum Question {
     Start,
     /// Where the next record is, up to the cutover offset.
     NextRecord { from: Offset, cutover: Offset },
+    /// Where the log ends, including open transactions, before the group's offsets expire (`retention`).
+    AnyUnread,
+    /// Whether there is a record between that group's position and that end.
+    NextUnread { from: Offset },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -153,11 +161,6 @@ pub(super) struct Progress {
     pub record: StartRecord,
     /// The topics in which a start is at the end.
     topics_at_end: BTreeSet<TopicId>,
-    /// The partition count of each topic when the members first lacked an offset in it, or 0 if that was under an earlier
-    /// coordinator. All records of later partitions are new to the group.
-    initial_counts: BTreeMap<TopicId, u32>,
-    /// Whether the group was loaded from the log, and `initial_counts` lacks its topics.
-    pub is_inherited: bool,
     added: BTreeMap<PartitionId, Added>,
     gaps: BTreeMap<PartitionId, Gap>,
     queued: VecDeque<(PartitionId, Question)>,
@@ -204,9 +207,12 @@ impl Probe {
     /// The request, whose result goes to [`super::Coordinator::complete_probe`].
     pub fn request(&self, now: Monotonic) -> ProbeRequest {
         let partition = self.partition;
-        let isolation = Isolation::ReadCommitted;
+        let isolation = match self.question {
+            Question::AnyUnread | Question::NextUnread { .. } => Isolation::ReadUncommitted,
+            _ => Isolation::ReadCommitted,
+        };
         match self.question {
-            Question::End => ProbeRequest::FindOffset(FindOffset {
+            Question::End | Question::AnyUnread => ProbeRequest::FindOffset(FindOffset {
                 partition,
                 query: OffsetQuery::Latest,
                 leader_epoch: None,
@@ -214,7 +220,7 @@ impl Probe {
                 reader: None,
             }),
             Question::Clock | Question::Start => ProbeRequest::DescribeReaders,
-            Question::NextRecord { from, .. } => {
+            Question::NextRecord { from, .. } | Question::NextUnread { from } => {
                 let requested = FetchPartition {
                     partition,
                     offset: from,
@@ -331,10 +337,18 @@ impl Progress {
         self.topics_at_end.contains(&topic)
     }
 
-    /// Whether the group may have been reading the topic before this partition existed.
-    pub fn is_added_later(&self, id: PartitionId) -> bool {
-        let count = self.initial_counts.get(&id.topic);
-        count.is_some_and(|count| id.partition.get() >= *count)
+    /// Drops the start that a commit replaces, so that later commits need not visit it. Only a cutover still needs it.
+    pub fn on_commit(&mut self, id: PartitionId, image: &Image) {
+        if self.starts.contains_key(&id)
+            && !image.topic(id.topic).is_some_and(Topic::keeps_key_order)
+        {
+            self.record.is_outdated |= matches!(self.starts.remove(&id), Some(Start::AtEnd(_)));
+        }
+    }
+
+    /// Queues a probe.
+    pub fn ask(&mut self, id: PartitionId, question: Question) {
+        self.queued.push_back((id, question));
     }
 
     /// Ends the waits that are too old, and passes the starts of sources on to their added partitions.
@@ -400,21 +414,7 @@ impl Group {
             self.progress.record.is_outdated |= !self.progress.starts.is_empty();
             self.progress.starts.clear();
             self.progress.topics_at_end.clear();
-            self.progress.initial_counts.clear();
             self.progress.added.clear();
-        }
-    }
-
-    /// Notes the topics that the members were reading under the previous coordinator. Their next lookups would otherwise
-    /// look like those of a new group, which skips the records of added partitions.
-    pub(super) fn inherit_topics(&mut self, image: &Image) {
-        if !core::mem::take(&mut self.progress.is_inherited) {
-            return;
-        }
-        for topic in self.assigned_topics(image) {
-            if self.offsets.range(topic_range(topic)).next().is_none() {
-                self.progress.initial_counts.insert(topic, 0);
-            }
         }
     }
 
@@ -432,31 +432,17 @@ impl Group {
         let since = ctx.now.monotonic;
         let mut free_bytes = self.remaining_offset_capacity(ctx).memory_bytes;
         let mut unfinished = None;
-        let mut read_topics = None;
         for &id in requested {
             let Some(topic) = image.topic(id.topic) else {
                 continue;
             };
             let committed = self.positions().committed(id);
-            // The topic may get its contract later.
-            if committed.is_none() && !self.progress.initial_counts.contains_key(&id.topic) {
-                // Lag monitors ask every group about every topic.
-                let read_topics = read_topics.get_or_insert_with(|| {
-                    let counts = &mut self.progress.initial_counts;
-                    counts.retain(|id, _| image.topic(*id).is_some());
-                    self.read_topics(image)
-                });
-                if !read_topics.contains(&id.topic) {
-                    continue;
-                }
-                let Some(rest) = free_bytes.checked_sub(ENTRY_BYTES) else {
-                    break;
-                };
-                free_bytes = rest;
-                let count = topic.partition_count();
-                self.progress.initial_counts.insert(id.topic, count);
+            // Lag monitors ask every group about every topic.
+            if committed.is_none() && self.subscriptions.usage(id.topic) != Some(Usage::Read) {
+                continue;
             }
-            if !topic.keeps_key_order()
+            // A stored start also keeps a client that commits only what it has read from skipping messages after a restart.
+            if !(topic.keeps_key_order() || self.is_waited_for(id.topic, image))
                 || self.progress.starts.contains_key(&id)
                 || self.initial_offset(id, image).is_some()
             {
@@ -502,7 +488,7 @@ impl Group {
         let undrained = self.positions().undrained(topic);
         for index in (0..topic.partition_count()).filter(|index| map.epoch_of(*index) > 0) {
             let id = partition_of(topic.id, index);
-            if self.progress.is_added_later(id) {
+            if self.is_added_later(id) {
                 continue;
             }
             let added = Added {
@@ -526,7 +512,8 @@ impl Group {
         let unstored = self.progress.starts.keys().filter(|id| {
             !self.offsets.contains_key(id)
                 && !committed.contains(id)
-                && committed.range(topic_range(id.topic)).next().is_some()
+                && (self.subscriptions.usage(id.topic) == Some(Usage::Read)
+                    || committed.range(topic_range(id.topic)).next().is_some())
                 && !self.pending_offsets.is_unstable(Some(&[**id]))
         });
         let entries = unstored.filter_map(|id| {
@@ -585,10 +572,7 @@ impl Group {
         let free_bytes = self.remaining_offset_capacity(ctx).memory_bytes;
         let progress = &mut self.progress;
         let entries_max = free_bytes.saturating_add(progress.accounted_bytes) / ENTRY_BYTES;
-        let known = progress.starts.len()
-            + progress.added.len()
-            + progress.gaps.len()
-            + progress.initial_counts.len();
+        let known = progress.starts.len() + progress.added.len() + progress.gaps.len();
         let queued_max = entries_max.saturating_sub(known + progress.in_flight);
         progress.queued.truncate(queued_max);
         progress.queued.shrink_to(2 * progress.queued.len());
@@ -611,9 +595,10 @@ impl Group {
         probe: &Probe,
         result: Result<ProbeResponse, Rejection>,
         image: &Image,
-        now: Monotonic,
+        ctx: &mut Context<'_>,
     ) {
         let id = probe.partition;
+        let now = ctx.now.monotonic;
         let progress = &mut self.progress;
         // The group may have been deleted and created again.
         progress.in_flight = progress.in_flight.saturating_sub(1);
@@ -641,6 +626,9 @@ impl Group {
                 if let Some(next) = found.first() {
                     progress.on_scanned(from..cutover, *next, now);
                 }
+            }
+            (Question::AnyUnread | Question::NextUnread { .. }, result) => {
+                self.on_unread_probe(id, result.ok(), image, ctx);
             }
             _ => {}
         }
@@ -711,7 +699,7 @@ impl Group {
         readers
     }
 
-    pub(super) fn describe_progress(&self, image: &Image) -> GroupProgress {
+    pub(super) fn describe_progress(&self, image: &Image, ctx: &Context<'_>) -> GroupProgress {
         let mut withheld = Vec::new();
         if !self.is_streams() {
             for topic in self.grown_topics(image) {
@@ -725,6 +713,7 @@ impl Group {
         GroupProgress {
             withheld,
             starts: self.progress.starts_at_end().collect(),
+            subscriptions: self.describe_subscriptions(ctx),
         }
     }
 
@@ -756,11 +745,7 @@ impl Group {
 
     /// The topics with a slot map that the group reads or has offsets of.
     fn grown_topics<'a>(&self, image: &'a Image) -> Vec<&'a Topic> {
-        if self
-            .incremental
-            .as_ref()
-            .is_some_and(|group| group.is_share())
-        {
+        if self.is_share() {
             return Vec::new();
         }
         let withheld = self.withheld.iter().map(|withheld| &withheld.partitions);

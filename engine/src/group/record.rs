@@ -11,11 +11,12 @@
 //! | 1 | group | generation, protocol, members and assignments; null deletes the group and its offsets |
 //! | 2 | group, partition | a committed offset; null deletes it |
 //! | 3 | group | the highest reserved generation |
-//! | 4 | topic | null: deletes the topic's offsets in every group |
+//! | 4 | topic | null: deletes the topic's offsets and subscriptions in every group |
 //! | 5, 6 | | null: marks the beginning and end of a snapshot |
 //! | 7 | group, partition, producer id | a pending offset; null deletes it |
 //! | 8 | | null: changes nothing |
 //! | 9 | group | the log ends at which its members started to read; null deletes them |
+//! | 10 | group, topic | a subscription, from feature level 7; null deletes it |
 //!
 //! The high bit of the kind is set for records copied into a snapshot. The next bit is set if the
 //! group is preceded by the id of its tenant, which is omitted for the tenant `default`.
@@ -39,8 +40,8 @@ const VERSION: u8 = 1;
 const SNAPSHOT_FLAG: u8 = 0x80;
 const TENANT_FLAG: u8 = 0x40;
 
-/// The magic byte and version of the record of a consumer or share group, whose fields are CBOR.
-pub(super) const INCREMENTAL_HEADER: [u8; 2] = [VALUE_MAGIC, 2];
+/// The magic byte and version of a value whose fields are CBOR: a consumer or share group, or a subscription.
+pub(super) const CBOR_HEADER: [u8; 2] = [VALUE_MAGIC, 2];
 
 /// Minimum encoded size of a member, in bytes. Bounds the member count that a record can declare.
 const MEMBER_BYTES_MIN: usize = 8;
@@ -61,6 +62,7 @@ pub(super) enum Key {
     Pending(GroupId, PendingKey),
     Barrier,
     Starts(GroupId),
+    Subscription(GroupId, TopicId),
 }
 
 /// The value of a group record.
@@ -122,6 +124,7 @@ impl Key {
             Self::Pending(..) => 7,
             Self::Barrier => 8,
             Self::Starts(_) => 9,
+            Self::Subscription(..) => 10,
         };
         out.extend_from_slice(&[
             KEY_MAGIC,
@@ -151,6 +154,10 @@ impl Key {
                 put_partition(&mut out, *partition);
                 put_varint(&mut out, producer.get());
             }
+            Self::Subscription(group, topic) => {
+                put_group(&mut out, group);
+                out.extend_from_slice(topic.bytes());
+            }
             Self::Topic(topic) => out.extend_from_slice(topic.bytes()),
             Self::SnapshotBegin | Self::SnapshotEnd | Self::Barrier => {}
         }
@@ -179,6 +186,9 @@ impl Key {
             ),
             8 => Self::Barrier,
             kind if kind & !TENANT_FLAG == 9 => Self::Starts(reader.group(kind)?),
+            kind if kind & !TENANT_FLAG == 10 => {
+                Self::Subscription(reader.group(kind)?, reader.topic()?)
+            }
             _ => return Err(reader.malformed()),
         };
         reader.expect_end()?;

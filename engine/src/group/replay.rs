@@ -7,8 +7,7 @@ use bytes::Bytes;
 
 use super::id::GroupId;
 use super::record::{
-    INCREMENTAL_HEADER, Key, PendingOffset, RecordedGroup, StoredOffset, decode_generation,
-    decode_starts,
+    CBOR_HEADER, Key, PendingOffset, RecordedGroup, StoredOffset, decode_generation, decode_starts,
 };
 use super::state::Group;
 use super::transactions::PendingKey;
@@ -93,6 +92,9 @@ impl ModifiedKeys {
             Key::Offset(group, partition) | Key::Pending(group, PendingKey { partition, .. }) => {
                 self.groups.contains(group) || self.topics.contains(&partition.topic)
             }
+            Key::Subscription(group, topic) => {
+                self.groups.contains(group) || self.topics.contains(topic)
+            }
             Key::Topic(_) | Key::SnapshotBegin | Key::SnapshotEnd | Key::Barrier => false,
         };
         self.in_snapshot && !is_deleted && !self.keys.contains(key)
@@ -123,6 +125,7 @@ pub(super) fn apply(
         Key::Group(name)
         | Key::Generation(name)
         | Key::Starts(name)
+        | Key::Subscription(name, _)
         | Key::Offset(name, _)
         | Key::Pending(name, _) => name,
         Key::Topic(topic) => {
@@ -150,6 +153,11 @@ pub(super) fn apply(
                     group.progress.restore_starts(&[], None);
                 }
             }
+            Key::Subscription(_, topic) => {
+                if let Some(group) = groups.get_mut(name) {
+                    group.purge_subscription(*topic);
+                }
+            }
             _ => drop(groups.remove(name)),
         }
         return Ok(());
@@ -161,7 +169,7 @@ pub(super) fn apply(
         Key::Group(_) => {
             // Copy the value so that it does not keep the entire batch in memory.
             let value = Bytes::copy_from_slice(value);
-            if value.starts_with(&INCREMENTAL_HEADER) {
+            if value.starts_with(&CBOR_HEADER) {
                 return group.restore_incremental(value);
             }
             let recorded = RecordedGroup::decode(&value)?;
@@ -177,6 +185,7 @@ pub(super) fn apply(
             let value = Bytes::copy_from_slice(value);
             group.progress.restore_starts(&starts, Some(value));
         }
+        Key::Subscription(_, topic) => group.restore_subscription(topic, value)?,
         Key::Offset(_, partition) => group.put_offset(partition, StoredOffset::decode(value)?),
         Key::Pending(_, key) => group.put_pending_offset(key, PendingOffset::decode(value)?),
         Key::Topic(_) | Key::SnapshotBegin | Key::SnapshotEnd | Key::Barrier => {}

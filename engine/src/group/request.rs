@@ -17,7 +17,7 @@ use crate::ids::{
     TransactionSerial,
 };
 use crate::metadata::GroupType;
-use crate::producer::{Marker, TransactionRef};
+use crate::producer::{Marker, TransactionRef, Voids};
 use crate::rejection::Rejection;
 use crate::request_table::{RetrySafety, Rules, requests};
 use crate::tenant::GroupAccess;
@@ -190,10 +190,10 @@ requests! {
         retry: RetrySafety::ReadOnly,
     }
 
-    /// Describes the added partitions that are withheld from the group.
+    /// Describes the group's subscriptions, and the added partitions that are withheld from it.
     #[n(18)]
     DescribeProgress -> GroupProgress {
-        access: Access::Group(GroupAccess::Describe),
+        access: Access::Offsets,
         retry: RetrySafety::ReadOnly,
     }
 
@@ -203,6 +203,14 @@ requests! {
         access: Access::Brokers,
         retry: RetrySafety::ReadOnly,
     }
+
+    /// Tells the consumer groups what retention has deleted after one of them gave way, sorted by partition. It needs feature
+    /// level 7.
+    #[n(31)]
+    ReportDeleted(#[n(0)] deleted: Vec<DeletedRecords>) -> () {
+        access: Access::Brokers,
+        retry: RetrySafety::Idempotent,
+    }
 }
 
 impl GroupAction {
@@ -210,7 +218,7 @@ impl GroupAction {
     pub const fn is_listing(&self) -> bool {
         matches!(
             self,
-            Self::ListAfter(_) | Self::ListAll | Self::FindPositions(_)
+            Self::ListAfter(_) | Self::ListAll | Self::FindPositions(_) | Self::ReportDeleted(_)
         )
     }
 }
@@ -470,6 +478,26 @@ pub struct GroupPosition {
     /// Whether the group gives way when space is short, because nobody has used it for days.
     #[n(3)]
     pub is_abandoned: bool,
+    /// Whether the group has no commit at all, and therefore holds only recent messages.
+    #[cbor(n(4), skip_if = "crate::encoding::is_false")]
+    pub is_uncommitted: bool,
+}
+
+/// Records that retention has deleted.
+#[derive(Clone, Debug, Encode, Decode)]
+pub struct DeletedRecords {
+    /// Their partition.
+    #[n(0)]
+    pub partition: PartitionId,
+    /// The first offset.
+    #[n(1)]
+    pub start: Offset,
+    /// The offset after the last.
+    #[n(2)]
+    pub end: Offset,
+    /// The offsets among them that had no message.
+    #[n(3)]
+    pub voids: Voids,
 }
 
 /// The state of a group.
@@ -598,7 +626,7 @@ pub struct GroupListing {
     /// The group type.
     #[cbor(n(3), skip_if = "GroupType::is_classic")]
     pub group_type: GroupType,
-    /// The topics with committed offsets. `None` if they exceed [`Self::TOPICS_MAX`].
+    /// The topics with committed offsets or a subscription. `None` if they exceed [`Self::TOPICS_MAX`].
     #[n(4)]
     pub topics: Option<Vec<TopicId>>,
 }

@@ -27,7 +27,7 @@ use super::pending::{Change, Context, PendingOperations};
 use super::record::{Key, encode_generation};
 use super::state::Group;
 use super::transactions::PendingKey;
-use crate::ids::{Generation, PartitionId};
+use crate::ids::{Generation, PartitionId, TopicId};
 use crate::state_log::{self, Progress};
 
 /// What a snapshot does next.
@@ -52,11 +52,12 @@ enum Cursor {
     End,
 }
 
-/// A group's committed offsets are written before its pending ones.
+/// A group's committed offsets are written first, then its pending ones, and then its subscriptions.
 #[derive(Clone, Copy, Debug)]
 enum OffsetKey {
     Committed(PartitionId),
     Pending(PendingKey),
+    Subscription(TopicId),
 }
 
 /// Writes the snapshot in progress.
@@ -261,27 +262,34 @@ impl Part {
 
     /// Adds a group's offsets that follow `after`. If they do not all fit, returns the last one added.
     fn add_offsets(&mut self, group: &Group, after: Option<OffsetKey>) -> Option<OffsetKey> {
-        let (committed_from, pending_from) = match after {
-            None => (Some(Bound::Unbounded), Bound::Unbounded),
-            Some(OffsetKey::Committed(last)) => (Some(Bound::Excluded(last)), Bound::Unbounded),
-            Some(OffsetKey::Pending(last)) => (None, Bound::Excluded(last)),
+        use Bound::{Excluded, Unbounded};
+        let (committed_from, pending_from, subscribed_from) = match after {
+            None => (Some(Unbounded), Some(Unbounded), Unbounded),
+            Some(OffsetKey::Committed(last)) => (Some(Excluded(last)), Some(Unbounded), Unbounded),
+            Some(OffsetKey::Pending(last)) => (None, Some(Excluded(last)), Unbounded),
+            Some(OffsetKey::Subscription(last)) => (None, None, Excluded(last)),
         };
         let committed = committed_from
             .into_iter()
-            .flat_map(|from| group.offsets.range((from, Bound::Unbounded)))
+            .flat_map(|from| group.offsets.range((from, Unbounded)))
             .map(|(key, offset)| (OffsetKey::Committed(*key), offset.encode()));
-        let pending = &group.pending_offsets.stored;
-        let pending = pending
-            .range((pending_from, Bound::Unbounded))
+        let pending = pending_from
+            .into_iter()
+            .flat_map(|from| group.pending_offsets.stored.range((from, Unbounded)))
             .map(|(key, offset)| (OffsetKey::Pending(*key), offset.encode()));
+        let subscribed = group
+            .subscriptions
+            .stored(subscribed_from)
+            .map(|(topic, value)| (OffsetKey::Subscription(topic), value));
         let mut last = None;
-        for (position, value) in committed.chain(pending) {
+        for (position, value) in committed.chain(pending).chain(subscribed) {
             if last.is_some() && self.bytes >= self.bytes_max {
                 return last;
             }
             let key = match position {
                 OffsetKey::Committed(partition) => Key::Offset(group.id.clone(), partition),
                 OffsetKey::Pending(key) => Key::Pending(group.id.clone(), key),
+                OffsetKey::Subscription(topic) => Key::Subscription(group.id.clone(), topic),
             };
             self.push(key.snapshot_record(value));
             last = Some(position);

@@ -21,10 +21,11 @@ use super::pending::{Change, Context};
 use super::rebalance::Phase;
 use super::record::{Key, RecordedGroup, RecordedMember, StoredOffset};
 use super::settings::{NAME_BYTES_MAX, RECORD_BYTES_PER_MS};
+use super::subscriptions::Subscriptions;
 use super::transactions::PendingOffsets;
 use super::{AppendToken, GroupRecord};
 use crate::group::request::{GroupState, Join, MemberFence};
-use crate::ids::{Generation, PartitionId, RequestId};
+use crate::ids::{Generation, PartitionId, RequestId, TopicId};
 use crate::invariants::{Checker, invariant_eq};
 use crate::rejection::Rejection;
 use crate::time::Monotonic;
@@ -55,6 +56,20 @@ pub(super) struct Member {
     pub synced: bool,
 }
 
+/// How a group counts toward the limits on groups (`eviction`). Times are in milliseconds since the Unix epoch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Standing {
+    InUse,
+    /// It has had no member and no commit for days. `used_ms` is 0 if it has no commit at all.
+    Abandoned {
+        used_ms: u64,
+    },
+    /// It has lost all its offsets to make room.
+    Evicted {
+        at_ms: u64,
+    },
+}
+
 /// A consumer group.
 #[derive(Debug)]
 pub(super) struct Group {
@@ -83,6 +98,12 @@ pub(super) struct Group {
     /// The earliest time to derive `withheld` from the assignments again, after it did not fit in memory.
     pub derive_withheld_after: Monotonic,
     pub progress: super::progress::Progress,
+    pub subscriptions: Subscriptions,
+    pub standing: Standing,
+    /// When to look for expired offsets next.
+    pub next_review: Monotonic,
+    /// The topics that expire unless the probes in progress find an unread message.
+    pub searched_topics: Vec<TopicId>,
     /// When the group became empty, if it ever had members.
     pub empty_since_ms: Option<u64>,
     pub recorded: Option<Bytes>,
@@ -234,6 +255,10 @@ impl Group {
             withheld: None,
             derive_withheld_after: Monotonic::default(),
             progress: Default::default(),
+            subscriptions: Subscriptions::default(),
+            standing: Standing::InUse,
+            next_review: Monotonic::default(),
+            searched_topics: Vec::new(),
             phase: Phase::Empty,
             generation: Generation::ZERO,
             max_used_generation: Generation::ZERO,
@@ -285,13 +310,19 @@ impl Group {
         }
     }
 
+    pub(super) fn is_share(&self) -> bool {
+        self.incremental
+            .as_ref()
+            .is_some_and(|group| group.is_share())
+    }
+
     /// Whether an append for this group is in flight.
     pub(super) fn is_busy(&self) -> bool {
         self.deleting || self.appends_in_flight > 0
     }
 
     /// Whether the log contains a group record or a generation reservation for this group.
-    pub(super) fn has_persisted_metadata(&self) -> bool {
+    fn has_persisted_metadata(&self) -> bool {
         self.recorded.is_some() || self.reserved_generation > Generation::ZERO
     }
 
@@ -301,6 +332,7 @@ impl Group {
             && self.offsets.is_empty()
             && self.pending_offsets.stored.is_empty()
             && self.pending_members.is_empty()
+            && self.subscriptions.is_empty()
             && !self.is_busy()
             && !self.has_persisted_metadata()
             && self.incremental.is_none()
@@ -553,6 +585,7 @@ impl Group {
                 .as_ref()
                 .map_or(0, super::draining::withheld_bytes)
             + self.progress.accounted_bytes
+            + self.subscriptions.bytes()
     }
 
     /// The current state as the value of a group record.

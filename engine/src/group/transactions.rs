@@ -24,6 +24,7 @@ use super::record::{Key, PendingOffset, StoredOffset};
 use super::state::Group;
 use crate::group::request::{GroupResponse, MemberFence, TransactionalCommit};
 use crate::ids::{PartitionId, ProducerId, RequestId, TopicId};
+use crate::metadata::Image;
 use crate::mutations::{Rule, holds};
 use crate::producer::{Marker, Outcome};
 use crate::rejection::Rejection;
@@ -143,6 +144,7 @@ impl Group {
         &mut self,
         id: RequestId,
         request: TransactionalCommit,
+        image: &Image,
         ctx: &mut Context<'_>,
     ) {
         let producer = request.producer.id;
@@ -159,7 +161,7 @@ impl Group {
             return ctx.reject(id, Rejection::InvalidTxnState);
         };
         self.note_standalone_use(ctx);
-        let mut capacity = self.remaining_offset_capacity(ctx);
+        let mut capacity = self.capacity_for(&commit.offsets, image, ctx);
         // The other half of an append is for the commit that supersedes these offsets.
         let append_bytes =
             (ctx.settings.append_bytes_max / 2).saturating_sub(self.pending_offsets.bytes);
@@ -203,6 +205,11 @@ impl Group {
             return ctx.reply(id, Ok(GroupResponse::Commit(results)));
         }
         keep_last(&mut changes.added, |(key, _)| key.partition);
+        let positions = changes
+            .added
+            .iter()
+            .map(|(key, added)| (key.partition, added.offset.offset));
+        self.note_commit(positions, image, ctx);
         self.append_transaction(id, changes, GroupResponse::Commit(results), ctx);
     }
 

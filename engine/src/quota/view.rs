@@ -71,7 +71,7 @@ impl QuotaView {
             if used >= limit {
                 return Err(Rejection::quota_exceeded(Quota::StoredBytes, limit, used));
             }
-            is_nearly_full = used >= limit - limit / 10;
+            is_nearly_full = is_nearly_used_up(used, limit);
         }
         if self.pressure(tenant.id) == DiskPressure::RejectOverQuota
             && (is_nearly_full || self.throttled.contains(&tenant.id))
@@ -117,10 +117,27 @@ impl QuotaView {
         })
     }
 
+    /// The quotas of bytes to which abandoned groups give way, because their tenants have nearly used them up.
+    pub fn nearly_full_quotas(&self, registry: &Registry) -> BTreeSet<(TenantId, Quota)> {
+        let nearly_full = self.cluster.iter().filter_map(|(id, quota, usage)| {
+            let is_held = matches!(
+                quota,
+                Quota::StoredBytes | Quota::TieredBytes | Quota::PayloadBytes
+            );
+            let limit = *registry.tenant(id)?.quotas.get(&quota)?;
+            (is_held && is_nearly_used_up(usage.used, limit)).then_some((id, quota))
+        });
+        nearly_full.collect()
+    }
+
     fn pressure(&self, tenant: TenantId) -> DiskPressure {
         let own = self.tenant_pressure.get(&tenant).copied();
         self.disk_pressure.max(own.unwrap_or_default())
     }
+}
+
+fn is_nearly_used_up(used: u64, limit: u64) -> bool {
+    used >= limit - limit / 10
 }
 
 /// How many of its `local` running and waiting requests a core may run, if the other cores of the

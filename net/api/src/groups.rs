@@ -99,6 +99,18 @@ pub struct Group<'a> {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required))]
     pub orders: Cow<'a, [TopicOrder]>,
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub lost_offsets: Cow<'a, [LostOffsets]>,
+}
+
+/// A topic whose offsets an abandoned consumer group has lost at a limit on groups or offsets.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct LostOffsets {
+    pub topic: String,
+    /// When they were deleted, in milliseconds since the Unix epoch.
+    pub time_ms: u64,
 }
 
 /// The order in which a share group receives the messages of a topic.

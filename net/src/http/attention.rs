@@ -68,8 +68,10 @@ pub struct GroupFigures<'a> {
     pub lost_records: u64,
     /// The same in all partitions.
     pub total_lost_records: u64,
-    /// The time since a share group last lost messages without stopping at a gap.
+    /// The time since the group last lost messages without stopping at a gap, or continued past them.
     pub passed_loss_age_ms: Option<u64>,
+    /// Whether an abandoned consumer group has lost its offsets to a limit, and has not returned since.
+    pub is_evicted: bool,
     /// The keys and partitions that wait for a skip, because their next messages are lost.
     pub gaps: u64,
     /// The other keys and partitions that wait for a redrive or a skip.
@@ -231,7 +233,11 @@ impl Findings {
                 ..finding(kind, severity, problem, remedy)
             });
         };
-        if let Some((problem, remedy)) = figures.loss() {
+        if figures.is_evicted {
+            let problem = "was abandoned, and has lost its offsets to a limit on groups or offsets, so retention no longer waits for it";
+            let remedy = "if the group is still needed, choose where it continues with `corelog group reset`, and raise groups_per_core_max or offsets_per_group_max; otherwise delete it";
+            add(AttentionKind::Loss, Warning, problem.into(), remedy);
+        } else if let Some((problem, remedy)) = figures.loss() {
             add(AttentionKind::Loss, Critical, problem, remedy);
         } else if let Some(problem) = figures.passed_loss() {
             let remedy = "unless they were deleted on purpose, publish them again from their origin, and raise the retention with `corelog topic alter`";

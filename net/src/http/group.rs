@@ -15,7 +15,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use corelog_api::groups as api;
-use corelog_engine::group::{HTTP_USER_DATA_PREFIX, HTTP_WORKER_PREFIX, WithheldPartition};
+use corelog_engine::group::{
+    HTTP_USER_DATA_PREFIX, HTTP_WORKER_PREFIX, LostMessages, WithheldPartition,
+};
 use corelog_engine::ids::Offset;
 use corelog_engine::lag::catch_up_ms;
 use corelog_engine::limits::{MEMBER_BLOB_BYTES_MAX, SESSION_TIMEOUT_MS, TOPIC_NAME_BYTES_MAX};
@@ -227,6 +229,8 @@ pub struct PartitionLag {
     pub is_shadow: bool,
     /// From its position up to this offset, the partition has no message that the group would receive.
     pub empty_until: Option<Offset>,
+    /// What retention has deleted while the consumer group gave way.
+    pub given_up: LostMessages,
     /// The partition's log statistics, or the error from querying them.
     pub stats: Result<LogStats, Rejection>,
 }
@@ -333,10 +337,30 @@ impl PartitionLag {
         if let Some(share) = &self.share {
             return share.totals.expired;
         }
-        self.committed.map_or(0, |committed| {
+        let passed = if self.has_passed_given_up() {
+            self.given_up.count
+        } else {
+            0
+        };
+        passed.saturating_add(self.unpassed_losses(stats))
+    }
+
+    /// Counts those of a consumer group that it has not committed past yet.
+    pub fn unpassed_losses(&self, stats: &LogStats) -> u64 {
+        let below_start = self.committed.map_or(0, |committed| {
             let deleted = stats.log_start_offset.get().saturating_sub(committed.get());
             deleted.saturating_sub(stats.deleted_voids)
+        });
+        // Until then, both figures count the same messages.
+        below_start.max(if self.has_passed_given_up() {
+            0
+        } else {
+            self.given_up.count
         })
+    }
+
+    fn has_passed_given_up(&self) -> bool {
+        self.committed >= Some(self.given_up.end)
     }
 }
 
@@ -431,13 +455,23 @@ pub fn order_view(topic: &str, order: GroupOrder) -> api::TopicOrder {
     }
 }
 
+/// What the description of a group says of its topics, besides their lag.
+#[derive(Debug, Default)]
+pub struct TopicDetails {
+    /// The added partitions that a consumer group does not get yet.
+    pub withheld: Vec<WithheldView>,
+    /// The orders of a share group.
+    pub orders: Vec<api::TopicOrder>,
+    /// The topics whose offsets a consumer group has lost.
+    pub lost_offsets: Vec<api::LostOffsets>,
+}
+
 /// Returns 200 with the group's state, members and per-partition lag.
 pub fn describe_group_response(
     group: &str,
     description: &GroupDescription,
     lags: &[PartitionLag],
-    withheld: &[WithheldView],
-    orders: &[api::TopicOrder],
+    topics: &TopicDetails,
     net_records_per_s: Option<f64>,
     now_ms: u64,
 ) -> HttpResponse {
@@ -502,7 +536,7 @@ pub fn describe_group_response(
         protocol_type: description.protocol_type.as_str().into(),
         protocol: description.protocol.as_str().into(),
         members: members.collect(),
-        orders: orders.into(),
+        orders: topics.orders.as_slice().into(),
         lag_records,
         ready_records: backlog.ready,
         blocked: backlog.blocked_view(),
@@ -516,7 +550,8 @@ pub fn describe_group_response(
             None
         },
         partitions,
-        withheld: withheld.into(),
+        withheld: topics.withheld.as_slice().into(),
+        lost_offsets: topics.lost_offsets.as_slice().into(),
     };
     HttpResponse::json(200, &view)
 }

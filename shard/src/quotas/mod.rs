@@ -80,6 +80,10 @@ impl CoreQuotas {
                     .context
                     .image(|image| view.storage_headroom(image.registry()).collect());
                 step(Event::StorageHeadroom(headroom));
+                let nearly_full = self
+                    .context
+                    .image(|image| view.nearly_full_quotas(image.registry()));
+                step(Event::NearlyFullQuotas(nearly_full));
             }
         }
     }

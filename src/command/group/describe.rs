@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytesize::ByteSize;
 use clap::Args;
 use corelog_api::groups::{
-    BlockedRecords, Group, GroupState, GroupType, OrderSource, PartitionLag, SharePartition,
-    TopicOrder, WithheldPartition,
+    BlockedRecords, Group, GroupState, GroupType, LostOffsets, OrderSource, PartitionLag,
+    SharePartition, TopicOrder, WithheldPartition,
 };
 use corelog_api::share::Stall;
 use corelog_api::users::Role;
@@ -21,7 +21,7 @@ use crate::escape::escape;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Severity, Table, cell, optional_cell};
-use crate::units::{counted, format_duration_ms};
+use crate::units::{counted, format_duration_ms, format_time};
 
 /// A broker derives the net rate from two requests that are at least a second apart.
 const RATE_INTERVAL: Duration = Duration::from_millis(1_050);
@@ -109,6 +109,7 @@ fn format_description(group: &Group<'_>) -> String {
             .iter()
             .filter_map(|entry| loss_note(&group.group, entry)),
     );
+    text.extend(group.lost_offsets.iter().map(lost_offsets_note));
     if !group.withheld.is_empty() {
         text.push('\n');
         text.extend(group.withheld.iter().map(withheld_note));
@@ -275,6 +276,14 @@ fn loss_note(group: &str, entry: &PartitionLag<'_>) -> Option<String> {
         entry.partition,
         counted(lost, "message")
     ))
+}
+
+fn lost_offsets_note(lost: &LostOffsets) -> String {
+    format!(
+        "\n\nThe group had abandoned {}, and lost its offsets there at {} to a limit on groups or offsets.",
+        lost.topic,
+        format_time(lost.time_ms / 1_000)
+    )
 }
 
 /// Accounts for the workers of a share group that are not among its members.

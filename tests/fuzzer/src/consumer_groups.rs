@@ -157,7 +157,9 @@ fn replay(bytes: &[u8]) {
     for _ in 0..STEPS_MAX {
         seconds += 600_000;
         let mut effects = Vec::new();
-        harness.coordinator.tick(now(seconds), &mut effects);
+        harness
+            .coordinator
+            .tick(&harness.image, now(seconds), &mut effects);
         harness.apply_effects(effects, now(seconds));
     }
 }
@@ -206,7 +208,9 @@ impl Harness {
                         .complete_append(token, Ok(()), now, &mut new_effects);
                     queue.extend(new_effects);
                 }
-                GroupEffect::Rebalance(_) | GroupEffect::MemberEvicted => {}
+                GroupEffect::Rebalance(_)
+                | GroupEffect::MemberEvicted
+                | GroupEffect::OffsetsEvicted => {}
             }
         }
     }
@@ -247,7 +251,7 @@ impl Harness {
             .handle(id, request, metadata, now(0), &mut effects);
         self.apply_effects(effects, now(0));
         let mut effects = Vec::new();
-        self.coordinator.tick(now(0), &mut effects);
+        self.coordinator.tick(&self.image, now(0), &mut effects);
         self.apply_effects(effects, now(0));
         self.responses.last().cloned().flatten()
     }

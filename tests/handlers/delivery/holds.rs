@@ -1,5 +1,8 @@
 //! Retention that waits for unfinished messages and open dead letters, as specified in `docs/retention.md`.
 
+mod abandoned;
+mod consumer_groups;
+
 use std::time::Duration;
 
 use corelog_fixture::Broker;
@@ -43,6 +46,26 @@ fn commit(fixture: &Fixture, group: &str, topic: &str, offset: u64) {
 
 fn configure(fixture: &Fixture, path: &str, settings: Value) {
     fixture.call("PATCH", path, &json!({ "settings": settings }));
+}
+
+/// Joins a consumer group, and leaves it without a commit.
+fn visit(fixture: &Fixture, group: &str, topics: &[&str]) {
+    let member = fixture.post(
+        &format!("/v1/groups/{group}/members:join"),
+        json!({ "topics": topics }),
+    );
+    let leave = json!({ "member_id": member["member_id"] });
+    fixture.post(&format!("/v1/groups/{group}/members:leave"), leave);
+}
+
+/// Restarts the broker after a pause, and skips the minutes in which its coordinators let nothing expire.
+fn restart_after(fixture: &mut Fixture, pause: Duration) {
+    let clock = fixture.cluster.clock;
+    clock.jump(pause);
+    fixture.cluster.brokers[0].restart();
+    fixture.get("/v1/groups");
+    clock.jump(Duration::from_mins(11));
+    clock.advance(Duration::from_secs(2));
 }
 
 fn opt_out(fixture: &Fixture, group: &str) {
@@ -180,10 +203,7 @@ fn group_of_members_holds_the_partitions_in_which_it_has_not_committed_yet() {
         fixture.create_topic(topic, 2, expiring(true));
         commit(&fixture, topic, topic, 0);
     }
-    let join = json!({ "topics": ["subscribed"] });
-    let member = fixture.post("/v1/groups/subscribed/members:join", join);
-    let leave = json!({ "member_id": member["member_id"] });
-    fixture.post("/v1/groups/subscribed/members:leave", leave);
+    visit(&fixture, "subscribed", &["subscribed"]);
     for topic in ["subscribed", "assigned"] {
         fixture.publish_json(topic, json!([{ "partition": 1, "payload": "first" }]));
     }

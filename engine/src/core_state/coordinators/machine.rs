@@ -65,6 +65,7 @@ impl GroupLog {
             },
             GroupEffect::Rebalance(event) => cx.outputs.immediate.push(StateEffect::Other(event)),
             GroupEffect::MemberEvicted => cx.counters.members_evicted += 1,
+            GroupEffect::OffsetsEvicted => cx.counters.offset_evictions += 1,
         }
     }
 }
@@ -163,7 +164,7 @@ impl StateMachine for GroupLog {
     }
 
     fn tick(&mut self, cx: &mut StateContext) {
-        self.coordinator.tick(cx.now, &mut self.effects);
+        self.coordinator.tick(cx.image, cx.now, &mut self.effects);
     }
 
     fn maintain(&mut self, cx: &mut StateContext) {

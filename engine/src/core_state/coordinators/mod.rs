@@ -22,6 +22,12 @@ use crate::state_log::StateMachine;
 use crate::tenant::Quota;
 use crate::time::Monotonic;
 
+/// Maximum number of groups that one request evicts. A group of another tenant frees less than a whole place.
+const REQUEST_EVICTIONS_MAX: usize = 2;
+
+/// Maximum number of groups that are evicted for their memory in one second.
+const MEMORY_EVICTIONS_MAX: usize = 256;
+
 /// The group coordinators of one core, by offsets partition.
 #[derive(Debug)]
 pub(super) struct Coordinators {
@@ -81,7 +87,7 @@ impl Coordinators {
         }
         let tenant = env.image.registry().tenant(request.tenant());
         if let Some(&limit) = tenant.and_then(|tenant| tenant.quotas.get(&Quota::Groups))
-            && log.machine.coordinator.creates_group(&request)
+            && log.machine.coordinator.adds_to_quota(&request)
         {
             let local = self
                 .groups_by_tenant()
@@ -92,20 +98,57 @@ impl Coordinators {
                 return Err(Rejection::quota_exceeded(Quota::Groups, limit, used));
             }
         }
-        let foreign = self
-            .coordinators()
-            .map(|coordinator| coordinator.foreign_load(request.tenant()))
-            .sum();
+        let mut evictions = 0;
+        while self
+            .prepare_for(&request)
+            .is_some_and(|coordinator| coordinator.lacks_room_for(&request))
+            && evictions < REQUEST_EVICTIONS_MAX
+            && self.evict(Some(request.tenant()), partitions, cx).is_some()
+        {
+            evictions += 1;
+        }
         let metadata = GroupMetadata {
             image: &env.image,
             version: self.metadata_version,
         };
-        self.run(partition, partitions, cx, |log, _| {
-            log.coordinator.set_foreign_load(foreign);
+        self.host.run(partition, partitions, cx, |log, _| {
             log.coordinator
                 .handle(id, request, metadata, env.now, &mut log.effects);
         });
         Ok(())
+    }
+
+    /// Tells the coordinator of `request` how much of the core's limits is left for its tenant.
+    fn prepare_for(&mut self, request: &GroupRequest) -> Option<&Coordinator> {
+        self.set_other_load(request.coordinator);
+        let foreign = self
+            .coordinators()
+            .map(|coordinator| coordinator.foreign_load(request.tenant()))
+            .sum();
+        let coordinator = &mut self.host.get_mut(request.coordinator)?.machine.coordinator;
+        coordinator.set_foreign_load(foreign);
+        Some(coordinator)
+    }
+
+    /// Evicts the abandoned group of this core that should go first, if any. Returns the memory that this will free, in bytes.
+    fn evict(
+        &mut self,
+        tenant: Option<TenantId>,
+        partitions: &mut Partitions,
+        cx: &mut CoreContext,
+    ) -> Option<usize> {
+        let candidates = self.host.iter().filter_map(|(id, log)| {
+            Some((log.machine.coordinator.evictable(tenant, cx.env.now)?, id))
+        });
+        let (group, id) = candidates.min()?;
+        let mut bytes = None;
+        self.run(id, partitions, cx, |log, cx| {
+            bytes = Some(
+                log.coordinator
+                    .evict(&group, cx.image, cx.now, &mut log.effects),
+            );
+        });
+        bytes
     }
 
     /// The number of groups per coordinator and tenant.
@@ -189,11 +232,22 @@ impl Coordinators {
         }
     }
 
-    /// Continues the loads that wait, and starts the probes that are due. Called once a second.
+    /// Continues the loads that wait, starts the probes that are due, and frees memory that is running out. Called once a second.
     pub fn maintain(&mut self, partitions: &mut Partitions, cx: &mut CoreContext) {
         self.host.supervise(partitions, cx);
+        let mut excess_bytes = 0;
         for id in self.host.ids() {
-            self.run(id, partitions, cx, GroupLog::maintain);
+            self.run(id, partitions, cx, |log, cx| {
+                log.maintain(cx);
+                excess_bytes = log.coordinator.excess_bytes();
+            });
+        }
+        for _ in 0..MEMORY_EVICTIONS_MAX {
+            if excess_bytes == 0 {
+                break;
+            }
+            let freed_bytes = self.evict(None, partitions, cx);
+            excess_bytes = freed_bytes.map_or(0, |bytes| excess_bytes.saturating_sub(bytes));
         }
     }
 

@@ -58,7 +58,7 @@ impl IncrementalGroup {
     }
 
     /// The subscribed topics that exist.
-    pub(in crate::group) fn topic_ids(&self) -> impl Iterator<Item = crate::ids::TopicId> {
+    pub(in crate::group) fn topic_ids(&self) -> impl ExactSizeIterator<Item = crate::ids::TopicId> {
         self.topics.keys().copied()
     }
 

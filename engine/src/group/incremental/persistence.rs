@@ -18,7 +18,7 @@ use crate::encoding;
 use crate::group::ReplayError;
 use crate::group::pending::{Change, Context};
 use crate::group::rebalance::Phase;
-use crate::group::record::{INCREMENTAL_HEADER, RecordedGroup};
+use crate::group::record::{CBOR_HEADER, RecordedGroup};
 use crate::group::request::{GroupResponse, GroupState, Synced};
 use crate::group::settings::RETRY_MS;
 use crate::group::state::Group;
@@ -157,14 +157,14 @@ fn response_bytes(response: &GroupResponse) -> usize {
 
 impl IncrementalGroup {
     fn to_record(&self) -> Bytes {
-        let mut value = encoding::encode(self, INCREMENTAL_HEADER.len());
-        value[..INCREMENTAL_HEADER.len()].copy_from_slice(&INCREMENTAL_HEADER);
+        let mut value = encoding::encode(self, CBOR_HEADER.len());
+        value[..CBOR_HEADER.len()].copy_from_slice(&CBOR_HEADER);
         value.into()
     }
 
     /// Returns `None` if the record is malformed or violates an invariant.
     fn from_record(value: &[u8]) -> Option<Self> {
-        let mut group: Self = encoding::decode(value.strip_prefix(&INCREMENTAL_HEADER)?).ok()?;
+        let mut group: Self = encoding::decode(value.strip_prefix(&CBOR_HEADER)?).ok()?;
         check_partition_count(&group.topics).ok()?;
         let mut held = group
             .members
@@ -180,7 +180,7 @@ impl IncrementalGroup {
     pub(in crate::group) fn decode_record(value: &[u8]) -> Result<Self, ReplayError> {
         Self::from_record(value).ok_or(ReplayError::Malformed {
             kind: "consumer or share group record",
-            position: INCREMENTAL_HEADER.len(),
+            position: CBOR_HEADER.len(),
             bytes: value.len(),
         })
     }
@@ -296,7 +296,7 @@ impl Group {
             && let Some(value) = self
                 .recorded
                 .clone()
-                .filter(|recorded| !recorded.starts_with(&INCREMENTAL_HEADER))
+                .filter(|recorded| !recorded.starts_with(&CBOR_HEADER))
         {
             self.restore(value, classic);
             self.finish_loading(ctx);

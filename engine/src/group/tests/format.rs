@@ -53,6 +53,7 @@ fn records_round_trip() {
         Key::Offset(GroupId::new(TenantId(300), "g"), partition(3, 0)),
         Key::Generation(GroupId::new(TenantId(u32::MAX), "g")),
         Key::Starts(GroupId::new(TenantId(7), "g")),
+        Key::Subscription(GroupId::new(TenantId(7), "g"), topic_id(9)),
         Key::Topic(topic_id(9)),
         Key::SnapshotBegin,
         Key::SnapshotEnd,

@@ -12,6 +12,7 @@ mod membership;
 mod properties;
 mod snapshots;
 mod static_members;
+mod subscriptions;
 mod tenants;
 mod transactions;
 
@@ -144,7 +145,9 @@ impl Harness {
                         .on_appended(records.iter().map(GroupRecord::bytes_len).sum());
                     self.pending_appends.push_back((token, records));
                 }
-                GroupEffect::Rebalance(_) | GroupEffect::MemberEvicted => {}
+                GroupEffect::Rebalance(_)
+                | GroupEffect::MemberEvicted
+                | GroupEffect::OffsetsEvicted => {}
             }
         }
     }
@@ -283,7 +286,7 @@ impl Harness {
 
     fn tick(&mut self) {
         let mut out = Vec::new();
-        self.coordinator.tick(self.now, &mut out);
+        self.coordinator.tick(&self.image, self.now, &mut out);
         self.apply_effects(out);
     }
 

@@ -46,6 +46,8 @@ pub struct Counters {
     pub rebalances_completed: u64,
     /// Group members removed after a session timeout or rebalance timeout.
     pub members_evicted: u64,
+    /// Times that an abandoned group has lost offsets to make room.
+    pub offset_evictions: u64,
     /// Cutover offsets that leaders have proposed.
     pub cutover_proposals: u64,
     /// Publishes rejected for their partitioner, indexed like [`PartitionerConflict::SUSPECTS`].
@@ -114,6 +116,7 @@ impl Default for Counters {
             rebalances_started: 0,
             rebalances_completed: 0,
             members_evicted: 0,
+            offset_evictions: 0,
             log_failures: 0,
             logs_reopened: 0,
             batches_repaired: 0,

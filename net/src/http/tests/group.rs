@@ -190,6 +190,7 @@ fn lag(committed: Option<u64>, oldest_unread_ms: Option<u64>) -> PartitionLag {
         share: None,
         is_shadow: false,
         empty_until: None,
+        given_up: Default::default(),
         stats: Ok(LogStats {
             log_start_offset: Offset(100),
             deleted_voids: 0,
@@ -228,8 +229,7 @@ fn describe(lags: &[PartitionLag]) -> Value {
         "billing",
         &description,
         lags,
-        &[],
-        &[],
+        &Default::default(),
         None,
         10_000,
     ))

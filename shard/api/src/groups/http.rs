@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corelog_api::TenantPage;
-use corelog_api::groups::{JoinRequest, TopicOrder};
+use corelog_api::groups::{JoinRequest, LostOffsets, TopicOrder};
 use corelog_api::tenants::TenantQuery;
 use corelog_engine::group::GroupProgress;
 use corelog_engine::metadata::{GroupType, Topic};
@@ -21,9 +21,9 @@ use corelog_engine::request::{
 };
 use corelog_engine::share::SubscriptionKind;
 use corelog_net::http::group::{
-    GroupEntry, WithheldView, assign_as_leader, describe_group_response, join_response,
-    list_groups_response, order_view, subscribed_topics, validate_heartbeat, validate_join,
-    validate_leave, withheld_view,
+    GroupEntry, TopicDetails, WithheldView, assign_as_leader, describe_group_response,
+    join_response, list_groups_response, order_view, subscribed_topics, validate_heartbeat,
+    validate_join, validate_leave, withheld_view,
 };
 use corelog_net::http::group_settings::{ChangeGroupSettingsRequest, group_settings_response};
 use corelog_net::http::limits::ENTRY_BYTES;
@@ -236,22 +236,16 @@ pub(crate) async fn describe_group(
     {
         description.state = GroupState::Stable;
     }
-    let withheld = withheld_partitions(context, progress).await;
-    let orders = orders(context, group)?;
+    let topics = TopicDetails {
+        lost_offsets: lost_offsets(context, &progress),
+        withheld: withheld_partitions(context, progress).await,
+        orders: orders(context, group)?,
+    };
     let group = group.to_owned();
     let now_ms = context.shard.now().wall.0;
-    let work = entry_work(entries + lags.len() + withheld.len());
-    let encode = move || {
-        describe_group_response(
-            &group,
-            &description,
-            &lags,
-            &withheld,
-            &orders,
-            net_rate,
-            now_ms,
-        )
-    };
+    let work = entry_work(entries + lags.len() + topics.withheld.len());
+    let encode =
+        move || describe_group_response(&group, &description, &lags, &topics, net_rate, now_ms);
     Ok(offload_if_large(&context.service, work, encode).await)
 }
 
@@ -270,6 +264,18 @@ fn orders(context: &RequestContext, group: &str) -> Result<Vec<TopicOrder>, Reje
     }));
     orders.sort_by(|a, b| a.topic.cmp(&b.topic));
     Ok(orders)
+}
+
+/// The lost offsets of the topics that the principal may describe.
+fn lost_offsets(context: &RequestContext, progress: &GroupProgress) -> Vec<LostOffsets> {
+    let lost = progress.subscriptions.iter().filter_map(|found| {
+        let time_ms = found.loss.as_ref()?.offsets_at_ms?;
+        let topic = context
+            .service
+            .catalog(|catalog| Some(catalog.unaudited().topic(found.topic).ok()?.name.clone()))?;
+        Some(LostOffsets { topic, time_ms })
+    });
+    lost.collect()
 }
 
 /// The withheld partitions of the topics that the principal may describe.

@@ -128,6 +128,10 @@ fn figures_of<'a>(service: &Service, series: &'a GroupMetrics) -> GroupFigures<'
         refuses_publishes: series.refuses_publishes,
         lost_records: series.unresolved_records,
         total_lost_records: series.expired_records,
+        passed_loss_age_ms: series
+            .gave_way_at_ms
+            .map(|at_ms| clock::now().wall.0.saturating_sub(at_ms)),
+        is_evicted: series.is_evicted,
         ..GroupFigures::default()
     };
     match &series.share {

@@ -95,7 +95,7 @@ impl Snapshot {
             self.by_core(|core| core.counters.replicas_lost)
                 .chain([(vec![("core", String::from("none"))], stale)]),
         )?;
-        let counters: [CounterDefinition; 16] = [
+        let counters: [CounterDefinition; 17] = [
             (
                 "corelog_group_rebalances_started",
                 "Group rebalances started",
@@ -110,6 +110,11 @@ impl Snapshot {
                 "corelog_group_members_evicted",
                 "Group members removed after a session timeout or rebalance timeout",
                 |core| core.members_evicted,
+            ),
+            (
+                "corelog_group_offset_evictions",
+                "Times that an abandoned consumer group has lost offsets at a limit on groups, offsets or their memory",
+                |core| core.offset_evictions,
             ),
             (
                 "corelog_cutover_proposals",

@@ -2,7 +2,7 @@
 //!
 //! Invariants:
 //! 1. A topic's lag covers all of its partitions or is omitted. A topic is included if the group
-//!    leases from it or has committed to any of its partitions.
+//!    leases from it or has committed to any of its partitions, or if it holds or has lost data there and has commits elsewhere.
 //!    In partitions without a commit, all records count as
 //!    lag, as in [`crate::groups::http::lag`].
 //! 2. The number of groups queried, the number of series and the collection time are bounded.
@@ -13,6 +13,7 @@ use std::ops::{ControlFlow, Range};
 use std::time::Duration;
 
 use corelog_engine::fairness::SharedLimit;
+use corelog_engine::group::SubscribedTopic;
 use corelog_engine::ids::{CoreIndex, Offset, PartitionId, TenantId, TopicId};
 use corelog_engine::rejection::Rejection;
 use corelog_engine::request::{GroupListing, HeldData, PartitionDescription};
@@ -24,9 +25,9 @@ use super::exposition::Labels;
 use super::groups::ShareMetrics;
 use super::selection::{magnitude, select_fairly};
 use crate::fetch::service::ReadPosition;
-use crate::groups::http::lag::{Lags, combine, exclude_deleted_voids};
+use crate::groups::http::lag::{Lags, add_losses, combine, exclude_deleted_voids};
 use crate::groups::service::lag::ShareStatuses;
-use crate::groups::service::offsets::Positions;
+use crate::groups::service::offsets::{GroupPositions, Positions};
 use crate::mesh::CoreReport;
 use crate::service::{Routing, Service};
 
@@ -120,8 +121,12 @@ pub(super) struct GroupMetrics {
     pub refuses_publishes: bool,
     /// The records that the topic removed before the group had finished them.
     pub expired_records: u64,
-    /// The same, without the partitions in which a share group has continued after its loss.
+    /// The same, without the losses after which the group has continued.
     pub unresolved_records: u64,
+    /// When a consumer group last gave way, or continued after that, in milliseconds since the Unix epoch.
+    pub gave_way_at_ms: Option<u64>,
+    /// Whether it has lost its offsets, and has not returned since.
+    pub is_evicted: bool,
     pub share: Option<ShareMetrics>,
 }
 
@@ -287,19 +292,33 @@ pub(super) async fn lags_of(
                 result.excess_groups += 1;
                 continue;
             }
-            let Ok(mut positions) = service.offsets().positions_in(tenant, &group).await else {
+            let found = service.offsets().subscribed_positions(tenant, &group).await;
+            let Ok(GroupPositions {
+                mut positions,
+                topics,
+            }) = found
+            else {
                 continue;
             };
+            // A group that never commits has no known lag, and what it holds is bounded.
+            let has_commits = positions.values().any(Option::is_some);
+            let mut uncommitted = uncommitted_topics(&positions, &topics);
+            positions.retain(|id, _| has_commits || !uncommitted.contains(&id.topic));
             let shares = service.lag().share_statuses(tenant, &group).await;
             for partition in shares.keys() {
                 positions.entry(*partition).or_default();
+                uncommitted.remove(&partition.topic);
             }
             describe_remote_logs(service, &positions, &mut logs).await;
+            omit_harmless(&mut positions, uncommitted, &logs);
             let mut missing = BTreeSet::from_iter(positions.keys().map(|id| id.topic));
             missing.retain(|id| service.catalog(|catalog| catalog.unaudited().topic(*id).is_ok()));
             let mut lags = combine(&positions, &shares, positions.keys().map(|id| logs[id]));
             exclude_deleted_voids(service, &mut lags).await;
-            for (id, mut series) in topic_series(lags, &shares, &logs) {
+            add_losses(&mut lags, &topics);
+            let mut all_series = BTreeMap::from_iter(topic_series(lags, &shares, &logs));
+            note_giving_way(&mut all_series, &topics);
+            for (id, mut series) in all_series {
                 service.catalog(|catalog| {
                     if !limit.fits(tenant, 1) {
                         return;
@@ -362,6 +381,38 @@ pub(super) async fn lags_of(
     result
 }
 
+/// The topics in which a consumer group has neither a commit nor a loss.
+fn uncommitted_topics(positions: &Positions, topics: &[SubscribedTopic]) -> BTreeSet<TopicId> {
+    let lossless = topics.iter().filter(|found| found.loss.is_none());
+    let mut uncommitted = BTreeSet::from_iter(lossless.map(|found| found.topic));
+    for (id, _) in positions.iter().filter(|(_, position)| position.is_some()) {
+        uncommitted.remove(&id.topic);
+    }
+    uncommitted
+}
+
+/// Removes the `uncommitted` topics that hold no data. All their records would count as lag, although the members may have read them.
+fn omit_harmless(positions: &mut Positions, mut uncommitted: BTreeSet<TopicId>, logs: &Logs) {
+    for id in positions.keys() {
+        if logs[id].is_ok_and(|log| log.held.is_some()) {
+            uncommitted.remove(&id.topic);
+        }
+    }
+    positions.retain(|id, _| !uncommitted.contains(&id.topic));
+}
+
+/// Marks the series in which a consumer group has given way. A topic whose offsets it has lost has only that to report.
+fn note_giving_way(series: &mut BTreeMap<TopicId, Series>, topics: &[SubscribedTopic]) {
+    for found in topics {
+        if found.is_evicted {
+            series.entry(found.topic).or_default().metrics.is_evicted = true;
+        }
+        if let Some((series, loss)) = series.get_mut(&found.topic).zip(found.loss.as_ref()) {
+            series.metrics.gave_way_at_ms = (!loss.messages.is_empty()).then_some(loss.at_ms);
+        }
+    }
+}
+
 /// Selects the groups to query: round robin over the tenants, and by name within a tenant.
 fn select_groups(mut groups: Vec<(TenantId, String)>) -> Vec<(TenantId, String)> {
     groups.sort_unstable();
@@ -403,9 +454,12 @@ fn topic_series(lags: Lags, shares: &ShareStatuses, logs: &Logs) -> Vec<(TopicId
                 metrics.bytes = metrics.bytes.saturating_add(lag.bytes(&stats));
                 let expired = lag.expired_records(&stats);
                 metrics.expired_records = metrics.expired_records.saturating_add(expired);
-                if lag.share.as_ref().is_none_or(|share| share.gaps > 0) {
-                    metrics.unresolved_records = metrics.unresolved_records.saturating_add(expired);
-                }
+                let unresolved = match &lag.share {
+                    None => lag.unpassed_losses(&stats),
+                    Some(share) if share.gaps > 0 => expired,
+                    Some(_) => 0,
+                };
+                metrics.unresolved_records = metrics.unresolved_records.saturating_add(unresolved);
                 let unread_from = lag.first_unread().unwrap_or(stats.high_watermark);
                 series.cursors.extend(lag.cursor().map(|offset| Cursor {
                     partition: *id,

@@ -141,7 +141,7 @@ impl TenantSeries {
         )?;
         gauge(
             "corelog_group_expired_records",
-            "Records that the topic removed before the group had finished them; for a consumer group, until it commits a later offset",
+            "Records that the topic removed before the group had finished them; for a consumer group that retention does not wait for, until it commits a later offset",
             |metrics| Some(metrics.expired_records),
         )?;
         gauge(

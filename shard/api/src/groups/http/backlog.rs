@@ -22,8 +22,9 @@ pub(super) async fn progress_of(
     service: &Service,
     group: &str,
 ) -> Result<(Positions, ShareStatuses), Rejection> {
-    let mut positions = service.offsets().positions(group).await?;
     let tenant = service.viewed_tenant_id();
+    let subscribed = service.offsets().subscribed_positions(tenant, group);
+    let mut positions = subscribed.await?.positions;
     let logs = service.lag().share_statuses(tenant, group).await;
     for partition in logs.keys() {
         positions.entry(*partition).or_default();

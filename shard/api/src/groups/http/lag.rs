@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use corelog_engine::group::GroupProgress;
+use corelog_engine::group::{GroupProgress, SubscribedTopic};
 use corelog_engine::ids::{Offset, PartitionId, TopicId};
 use corelog_engine::metadata::Isolation;
 use corelog_engine::rejection::Rejection;
@@ -42,6 +42,13 @@ pub(crate) async fn partition_lags(
 ) -> Result<(Vec<PartitionLag>, Option<f64>), Problem> {
     let service = &context.service;
     let mut offsets = service.offsets().positions(group).await?;
+    let holding = progress
+        .subscriptions
+        .iter()
+        .filter(|found| !found.is_evicted);
+    service
+        .offsets()
+        .add_topics(&mut offsets, holding.map(|found| found.topic));
     context.shrink_listing(reserved_entries + 2 * offsets.len());
     for assignment in description.members.iter().map(|member| &member.assignment) {
         for (topic, partitions) in decode_assignment(assignment).unwrap_or_default() {
@@ -71,6 +78,7 @@ pub(crate) async fn partition_lags(
     let logs = service.partitions().describe(offsets.keys()).await;
     let mut lags = combine(&offsets, &shares, logs);
     skip_to_starts(&mut lags, progress);
+    add_losses(&mut lags, &progress.subscriptions);
     skip_empty_offsets(service, group, AGE_LOOKUPS_MAX, &mut lags).await;
     exclude_deleted_voids(service, &mut lags).await;
     let net_rate = net_rate(service, group, &lags).await;
@@ -126,6 +134,7 @@ pub(crate) fn combine(
                 share,
                 is_shadow: retry_log.is_some_and(|log| log.kind == SubscriptionKind::Shadow),
                 empty_until: None,
+                given_up: Default::default(),
                 stats: log.map(|log| LogStats {
                     log_start_offset: log.log_start_offset,
                     deleted_voids: log.deleted_voids,
@@ -173,6 +182,19 @@ pub(crate) async fn exclude_deleted_voids(service: &Service, lags: &mut Lags) {
         if let Some(voids) = voids {
             let count = voids.count(committed..stats.log_start_offset);
             stats.deleted_voids = stats.deleted_voids.max(count);
+        }
+    }
+}
+
+/// Adds what a consumer group has lost by giving way.
+pub(crate) fn add_losses(lags: &mut Lags, subscriptions: &[SubscribedTopic]) {
+    for SubscribedTopic { topic, loss, .. } in subscriptions {
+        for (&partition, lost) in loss.iter().flat_map(|loss| &loss.messages) {
+            let id = PartitionId {
+                topic: *topic,
+                partition,
+            };
+            lags.entry(id).and_modify(|lag| lag.given_up = *lost);
         }
     }
 }

@@ -2,11 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use corelog_engine::group::SubscribedTopic;
 use corelog_engine::ids::{Offset, PartitionId, TenantId, TopicId};
 use corelog_engine::metadata::Topic;
 use corelog_engine::operation::Operation;
 use corelog_engine::rejection::Rejection;
-use corelog_engine::request::{Commit, CommittedOffset, OffsetFetch, PartitionResults};
+use corelog_engine::request::{
+    Commit, CommittedOffset, DescribeProgress, OffsetFetch, PartitionResults,
+};
 use corelog_engine::tenant::GroupAccess;
 use corelog_net::operations::groups::check_within_log;
 use futures_lite::future::zip;
@@ -16,6 +19,15 @@ use crate::service::{Routing, Service};
 
 /// A group's committed offset per partition, or `None` for a partition without a commit or with a negative one.
 pub type Positions = BTreeMap<PartitionId, Option<Offset>>;
+
+/// Where a consumer group is in the topics that it subscribes or has committed to.
+#[derive(Debug)]
+pub struct GroupPositions {
+    /// Its position in each of their partitions.
+    pub positions: Positions,
+    /// Its subscriptions, ordered by topic id.
+    pub topics: Vec<SubscribedTopic>,
+}
 
 /// The committed offsets of consumer groups.
 #[derive(Clone, Copy)]
@@ -128,17 +140,46 @@ impl Offsets<'_> {
             .iter()
             .map(|offset| offset.partition.topic)
             .collect();
-        let mut positions: Positions = self.service.catalog(|catalog| {
-            let topics = topics.iter().filter_map(|id| catalog.topic(*id).ok());
-            topics
-                .flat_map(Topic::iter)
-                .map(|(id, _)| (id, None))
-                .collect()
-        });
+        let mut positions = Positions::new();
+        self.add_topics(&mut positions, topics.into_iter());
         for stored in committed {
             positions.insert(stored.partition, stored.offset.position());
         }
         Ok(positions)
+    }
+
+    /// Like [`Self::positions_in`], but also covers the topics that the group subscribes to without a commit.
+    pub async fn subscribed_positions(
+        self,
+        tenant: TenantId,
+        group: &str,
+    ) -> Result<GroupPositions, Rejection> {
+        let mut positions = self.positions_in(tenant, group).await?;
+        let sent =
+            self.service
+                .groups()
+                .send_action(tenant, group, DescribeProgress.into_action(), None);
+        let progress =
+            DescribeProgress::response(sent.await?).ok_or(Rejection::CoordinatorUnavailable)?;
+        let mut topics = progress.subscriptions;
+        topics.retain(|found| {
+            self.service
+                .catalog(|catalog| catalog.unaudited().topic(found.topic).is_ok())
+        });
+        let holding = topics.iter().filter(|found| !found.is_evicted);
+        self.add_topics(&mut positions, holding.map(|found| found.topic));
+        Ok(GroupPositions { positions, topics })
+    }
+
+    /// Adds the missing partitions of those `topics` that the principal may describe.
+    pub fn add_topics(self, positions: &mut Positions, topics: impl Iterator<Item = TopicId>) {
+        self.service.catalog(|catalog| {
+            let catalog = catalog.unaudited();
+            let topics = topics.filter_map(|id| catalog.topic(id).ok());
+            for (id, _) in topics.flat_map(Topic::iter) {
+                positions.entry(id).or_default();
+            }
+        });
     }
 
     /// Raises the offsets that the coordinator has supplied for added partitions to their log start. A consumer would
