@@ -2,6 +2,7 @@
 
 use corelog_harness::kafka::Connection;
 use corelog_harness::wait;
+use corelog_steps::delivery::dead_letters::Group;
 use corelog_steps::delivery::kafka::Member;
 use corelog_steps::delivery::payloads;
 use corelog_steps::delivery::transactions::{create_sparse_topic, transact};
@@ -32,6 +33,48 @@ fn workers_receive_only_the_records_of_their_isolation_level() {
                 )
             },
             |(leased, group)| leased.is_empty() && group["partitions"][0]["committed_offset"] == 12,
+        );
+    }
+}
+
+#[test]
+fn change_to_read_committed_drops_the_aborted_retries_and_redrives() {
+    for (order, class) in [
+        ("none", "transient"),
+        ("none", "permanent"),
+        ("key", "transient"),
+        ("key", "permanent"),
+    ] {
+        let fixture = Fixture::standalone();
+        let group = Group::create(&fixture, "t", 1, order);
+        let set_isolation = |level: &str| {
+            let settings = json!({ "settings": { "share.isolation.level": level } });
+            fixture.call("PATCH", "/v1/groups/t/settings", &settings);
+        };
+        set_isolation("read_uncommitted");
+        transact(&fixture, "t", &[("a", "aborted")], false);
+        transact(&fixture, "t", &[("b", "committed")], true);
+        let leased = group.lease(2);
+        fixture.publish("t", &[("a", "later")]);
+        fixture.nack("t", &leased, class, "failed");
+        if class == "permanent" {
+            group.wait_listed(2);
+        }
+        set_isolation("read_committed");
+        if class == "permanent" {
+            group.redrive(json!({}));
+        }
+        let leased = group.lease(2);
+        let mut received = payloads(&leased);
+        received.sort_unstable();
+        assert_eq!(received, ["committed", "later"], "{order}, {class}");
+        fixture.ack("t", &leased);
+        wait::for_state(
+            || (fixture.poll("t", "t", 1), fixture.get("/v1/groups/t")),
+            |(leased, group)| {
+                assert!(leased.is_empty(), "{leased:?}");
+                group["lag_records"] == 0
+            },
         );
     }
 }

@@ -3,6 +3,7 @@
 pub mod purge;
 pub mod retention;
 pub mod oversized;
+pub mod aborted;
 pub mod draining;
 pub mod revision;
 pub mod admin;

@@ -26,7 +26,11 @@ pub fn restore_next(
             copies.restore(parked.copy, message);
         } else {
             copies.take(parked.copy);
-            state.count_expired(1);
+            if source.is_aborted(offset) {
+                state.progress.totals.count_skipped(1);
+            } else {
+                state.count_expired(1);
+            }
             if offset < source.log_start {
                 pause_key(parked.key, offset, parked.timestamp_ms, state, cx);
             }

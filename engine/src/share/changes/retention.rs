@@ -55,6 +55,11 @@ pub fn give_up(
     source: &SourceCache,
     cx: &ShareContext,
 ) {
+    // The group has read it before a change to `read_committed`.
+    if source.is_aborted(offset) {
+        state.progress.totals.count_skipped(1);
+        return state.write_removal(offset);
+    }
     let offsets = offset..offset + 1;
     let timestamp_ms = state.window.get(offset).unwrap_or_default().timestamp_ms;
     let is_reported = state.window.failure_at(offset).is_some() && holds(Rule::LostNackReported);

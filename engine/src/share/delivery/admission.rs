@@ -3,6 +3,7 @@
 use core::mem::take;
 
 use crate::share::ShareContext;
+use crate::share::changes::aborted;
 use crate::share::changes::draining::Draining;
 use crate::share::source::{Lookup, SourceBatch, SourceCache};
 use crate::share::state::State;
@@ -46,6 +47,7 @@ pub fn advance(
         }
     }
     step.write();
+    aborted::note_frontier(state, cx);
     state.end_transition(cx);
     state.progress.frontier > start
 }

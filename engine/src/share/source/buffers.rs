@@ -66,6 +66,8 @@ pub struct Buffers {
     trimmed_at: Monotonic,
     /// Whether a read waits for [`ShareContext::may_read`].
     pub awaits_turn: bool,
+    /// The source offset that must be read to tell whether a copy is that of an aborted record.
+    pub doubted: Option<u64>,
 }
 
 /// The memory that is available for content, in bytes.
@@ -92,6 +94,7 @@ impl Buffers {
             released_at: None,
             trimmed_at: Monotonic(0),
             awaits_turn: false,
+            doubted: None,
             isolation: Isolation::default(),
         }
     }
@@ -215,7 +218,7 @@ impl Buffers {
             .next_omitted(&state.parked, cx.now.wall.0)
             .map(|(offset, _)| offset);
         let ready = if needs.has_demand {
-            omitted.or_else(|| window.ready().next().map(|(first, _)| first))
+            (self.doubted.or(omitted)).or_else(|| window.ready().next().map(|(first, _)| first))
         } else {
             None
         };

@@ -17,6 +17,8 @@ use crate::share::tables::window::Window;
 pub struct Extent {
     pub offsets: Range<u64>,
     pub batches: Vec<SourceBatch>,
+    /// The offsets of the batches that a `read_committed` read has found aborted, in ascending order.
+    pub aborted: Vec<Range<u64>>,
     pub bytes: usize,
 }
 
@@ -68,6 +70,14 @@ impl SourceCache {
         // If compaction removed the record before the batch was read, this is a later one.
         let next = batch.messages(offset).next();
         next.filter(|message| message.offset.0 == offset)
+    }
+
+    /// Whether the record at `offset` is known to belong to an aborted transaction.
+    pub fn is_aborted(&self, offset: u64) -> bool {
+        self.extent(offset).is_some_and(|Extent { aborted, .. }| {
+            let next = aborted.get(aborted.partition_point(|batch| batch.end <= offset));
+            next.is_some_and(|batch| batch.contains(&offset))
+        })
     }
 
     fn extent(&self, offset: u64) -> Option<&Extent> {

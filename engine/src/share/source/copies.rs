@@ -1,6 +1,6 @@
 //! Reads parked messages, chunks and dead letters from the retry log, and buffers them by log offset.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::ops::Range;
 
@@ -42,6 +42,10 @@ pub struct Copies {
     /// The stored size of recent chunks in relation to their messages, which compression reduces. A read that is too short for its
     /// batch is repeated, so this is an upper estimate.
     density: Option<usize>,
+    /// The copies of the source offsets below this one may be those of aborted records (see `changes::aborted`).
+    doubted_end: u64,
+    /// The source offset and the log offset of each such copy that is buffered, and has not been checked.
+    doubted: BTreeSet<(u64, u64)>,
 }
 
 impl Copies {
@@ -61,10 +65,32 @@ impl Copies {
         chunk.copies().all(|copy| self.get(copy).is_some())
     }
 
-    /// Like [`Self::get`], unless the content has yet to be read from the source.
+    /// Like [`Self::get`], unless the content has yet to be read from the source, or checked against it.
     pub fn deliverable(&self, copy: CopyRef) -> Option<&Message> {
         self.get(copy)
             .filter(|message| !message.history.is_content_omitted)
+            .filter(|message| !self.doubted.contains(&(message.offset.0, copy.log_offset)))
+    }
+
+    /// Withholds the copies of the source offsets below `end`, each until it is [confirmed](Self::confirm).
+    pub fn doubt_below(&mut self, end: u64) {
+        if core::mem::replace(&mut self.doubted_end, end) != end {
+            let all = self
+                .messages
+                .iter()
+                .map(|(log_offset, message)| (message.offset.0, *log_offset));
+            self.doubted = all.filter(|(offset, _)| *offset < end).collect();
+        }
+    }
+
+    /// The source offset and the log offset of the first withheld copy at or after `from`.
+    pub fn next_doubted(&self, from: (u64, u64)) -> Option<(u64, u64)> {
+        self.doubted.range(from..).next().copied()
+    }
+
+    /// Makes a copy deliverable for as long as it is buffered.
+    pub fn confirm(&mut self, offset: u64, copy: CopyRef) {
+        self.doubted.remove(&(offset, copy.log_offset));
     }
 
     /// The next retry, if its copy is buffered and has no content.
@@ -87,6 +113,9 @@ impl Copies {
 
     pub fn insert(&mut self, log_offset: u64, message: Message) {
         self.bytes += memory_of(&message);
+        if message.offset.0 < self.doubted_end {
+            self.doubted.insert((message.offset.0, log_offset));
+        }
         let replaced = self.messages.insert(log_offset, message);
         self.bytes -= replaced.as_ref().map_or(0, memory_of);
     }
@@ -94,6 +123,7 @@ impl Copies {
     pub fn take(&mut self, copy: CopyRef) -> Option<Message> {
         let message = self.messages.remove(&copy.log_offset)?;
         self.bytes -= memory_of(&message);
+        self.doubted.remove(&(message.offset.0, copy.log_offset));
         Some(message)
     }
 
@@ -102,6 +132,8 @@ impl Copies {
         self.messages
             .retain(|log_offset, message| is_kept(*log_offset, message));
         self.bytes = self.messages.values().map(memory_of).sum();
+        self.doubted
+            .retain(|(_, log_offset)| self.messages.contains_key(log_offset));
     }
 
     /// Starts a round of reads for the uncached `copies` and `chunks`, of which the first are the most urgent.

@@ -155,7 +155,11 @@ impl Decoding {
             return None;
         }
         let end = header.next_offset() as u64;
-        let has_messages = self.visibility.is_visible(&header, &stored) && header.record_count > 0;
+        let is_visible = self.visibility.is_visible(&header, &stored);
+        if !is_visible && !header.attributes.is_control() {
+            self.extent.aborted.push(header.base_offset as u64..end);
+        }
+        let has_messages = is_visible && header.record_count > 0;
         if !has_messages || end <= self.extent.offsets.end {
             state.spend(HEADER_BYTES);
             self.extent.offsets.end = self.extent.offsets.end.max(end);

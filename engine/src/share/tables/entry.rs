@@ -218,6 +218,9 @@ pub struct Progress {
     /// When the current outage began, in milliseconds since the Unix epoch.
     #[n(20)]
     pub outage_since_ms: Option<u64>,
+    /// The highest frontier under `read_uncommitted` (see `changes::aborted`).
+    #[n(24)]
+    pub uncommitted_end: Option<u64>,
 }
 
 /// Lost messages of an ordered partition, whose keys are unknown.

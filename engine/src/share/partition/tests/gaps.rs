@@ -93,6 +93,48 @@ fn isolation_level_applies_to_the_reads_after_its_change() {
 }
 
 #[test]
+fn copies_wait_for_their_transaction_after_a_change_to_read_committed() {
+    for contract in CONTRACTS {
+        for is_commit in [false, true] {
+            let mut world = World::new(contract);
+            world.publish_in_transaction("a");
+            let [first] = world.expect([0]);
+            world.settle([&first], nack(ErrorClass::Transient, Some(1_000)));
+            world.policy.isolation = Isolation::ReadCommitted;
+            world.fail_over();
+            world.sleep(1_000);
+            world.expect([]);
+
+            world.end_transaction(is_commit);
+            world.publish("a");
+            world.sleep(1_000);
+            let mut delivered = world.drain(Outcome::Ack);
+            delivered.sort_unstable();
+            assert_eq!(delivered, [0, 2][usize::from(!is_commit)..]);
+            let status = world.status();
+            assert_eq!((status.unfinished, status.totals.expired), (0, 0));
+        }
+    }
+}
+
+#[test]
+fn aborted_messages_behind_a_paused_key_are_neither_delivered_nor_lost() {
+    let mut world = World::new(Contract::PauseKey);
+    world.publish("a");
+    world.publish_in_transaction(&"a".repeat(100));
+    world.end_transaction(false);
+    world.publish("a");
+    assert_eq!(world.drain(reject()), [0]);
+    world.sleep(60_000);
+    world.expect([]);
+    world.policy.isolation = Isolation::ReadCommitted;
+    world.start_redrive();
+    assert_eq!(world.drain(Outcome::Ack), [0, 102]);
+    let totals = world.status().totals;
+    assert_eq!((totals.skipped, totals.expired), (100, 0));
+}
+
+#[test]
 fn compacted_offsets_are_neither_delivered_nor_counted() {
     for contract in CONTRACTS {
         let mut world = World::new(contract);
