@@ -19,11 +19,14 @@ mod invalid_records;
 use alloc::boxed::Box;
 use alloc::vec::Vec;
 use core::fmt;
+use core::num::NonZeroU32;
 
 use bytes::Bytes;
-use corelog_batch::compaction::{BatchFilter, Filtered, empty_batch};
+use corelog_batch::compaction::{BatchFilter, Filtered, empty_batch, placeholder};
 use corelog_batch::headers::delivery_time_ms;
-use corelog_batch::payload::{PayloadRef, UPLOADS_PER_BATCH_MAX, rewrite_for_storage};
+use corelog_batch::payload::{
+    GeneratedIds, PayloadRef, UPLOADS_PER_BATCH_MAX, rewrite_for_storage,
+};
 use corelog_batch::{
     BatchError, BatchErrorKind, BatchHeader, BatchLimits, Codec, Compression, DecompressStatus,
     Decompressor, KeyHash, RecordError,
@@ -51,6 +54,9 @@ pub(crate) const ORDERED_RECORD_BYTES_MAX: usize = COPY_BYTES_MAX - (16 << 10);
 
 /// Maximum number of batches in one publish to one partition.
 pub const BATCHES_PER_PUBLISH_MAX: usize = 1_024;
+
+/// The answer to a [`VerifiedBatches::inquiry`] about records that the partition does not have.
+pub const NOT_STORED: Rejection = Rejection::InvalidRecord;
 
 /// The highest end offset of mirrored batches. It leaves room for the publishes after a promotion.
 const MIRRORED_OFFSET_MAX: i64 = 1 << 52;
@@ -273,6 +279,27 @@ impl VerifiedBatches {
         }
     }
 
+    /// A publish that stores nothing, and only asks whether the partition has the producer's `count` records from `start`.
+    ///
+    /// The rules of a topic may have changed since a producer's first attempt, whose response was lost. The leader answers an
+    /// inquiry as it would the duplicate, or with [`NOT_STORED`]. It needs feature level 7.
+    pub fn inquiry(start: BatchStart, count: NonZeroU32) -> Self {
+        // The types of these numbers keep them within the range of their fields.
+        let header = BatchHeader {
+            producer_id: start.producer.id.get() as i64,
+            producer_epoch: start.producer.epoch.get() as i16,
+            base_sequence: start.sequence.get() as i32,
+            ..placeholder(0, i32::try_from(count.get() - 1).unwrap_or(i32::MAX), 0)
+        };
+        Self::from_internal(empty_batch(&header))
+    }
+
+    /// Whether this is an [`Self::inquiry`]. No client can publish a batch that has a producer but no records.
+    #[inline]
+    pub fn is_inquiry(&self) -> bool {
+        self.summary.records == 0 && self.summary.start.is_some()
+    }
+
     /// Wraps one batch that the broker built itself.
     ///
     /// # Panics
@@ -394,6 +421,8 @@ pub struct PublishRules {
     pub compression: Option<Compression>,
     /// Whether every record must have a key, because the topic is compacted or has a deduplication window.
     pub requires_keys: bool,
+    /// Whether the records keep the message ids that corelog has generated. Those of a mirror always do.
+    pub generated_ids: GeneratedIds,
     /// Set for the batches of a mirror, which are validated as stored batches and may have the broker's headers.
     pub mirror_source: Option<TopicId>,
 }
@@ -411,6 +440,7 @@ impl PublishRules {
         deliver_at_ms_max: u64::MAX,
         compression: None,
         requires_keys: false,
+        generated_ids: GeneratedIds::Intended,
         mirror_source: None,
     };
 
@@ -439,6 +469,7 @@ impl PublishRules {
             deliver_at_ms_max: delay_ms_max,
             compression: settings.compression(),
             requires_keys: settings.is_compacted() || settings.deduplication_window_ms() > 0,
+            generated_ids: GeneratedIds::Intended,
             mirror_source: None,
         }
     }
@@ -794,15 +825,20 @@ impl BatchValidator {
     }
 
     /// Checks the records of the last batch, whose uncompressed body is `body`, and collects their
-    /// payload references. A batch of a client is rewritten in `bytes` if it has uploads, relative delays or headers
-    /// that only a broker may set.
+    /// payload references. A batch of a client is rewritten in `bytes` if it has uploads, relative delays, copied ids
+    /// or headers that only a broker may set.
     fn accept_records(&mut self, body: &[u8]) -> Result<(), PublishRejection> {
         let Some(batch) = self.batches.last_mut() else {
             return Err(Rejection::InvalidRecord.into());
         };
         let scan = corelog_batch::scan_records(&batch.header, body)?;
+        let ids = self.rules.generated_ids;
+        let has_copied_ids = scan.has_generated_ids && ids == GeneratedIds::Copied;
         let is_rewritten = self.rules.mirror_source.is_none()
-            && (scan.has_uploads || scan.has_relative_delays || scan.reserved_header_at.is_some());
+            && (scan.has_uploads
+                || scan.has_relative_delays
+                || has_copied_ids
+                || scan.reserved_header_at.is_some());
         // Headers that are removed do not count toward the limits.
         if !is_rewritten && let Some(error) = scan.header_error {
             return Err(error.into());
@@ -872,7 +908,7 @@ impl BatchValidator {
                 BATCH_BYTES_MAX
             };
             let (stored, payloads) =
-                rewrite_for_storage(&batch.header, body, bytes_max, received_ms)?;
+                rewrite_for_storage(&batch.header, body, bytes_max, received_ms, ids)?;
             if !payloads.is_empty() {
                 let references = &mut self.references.get_or_insert_default().payloads;
                 references.extend(payloads);
@@ -959,6 +995,7 @@ mod tests {
         deliver_at_ms_max: 0,
         compression: None,
         requires_keys: false,
+        generated_ids: GeneratedIds::Intended,
         mirror_source: None,
     };
 

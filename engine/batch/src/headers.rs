@@ -39,6 +39,8 @@ const UNIQUE_COUNT: usize = MESSAGE_HEADERS.len() + DELIVERY_HEADERS.len();
 
 /// The id of a message, which retries, dead letters and redrives keep.
 pub const MESSAGE_ID: &str = "corelog.message-id";
+/// The first digits of a [`generated_message_id`].
+const GENERATED_ID_PREFIX: &str = "c0e1061d";
 /// The time before which share groups do not deliver the message.
 pub const DELIVER_AT: &str = "corelog.deliver-at";
 /// Set by a producer: the milliseconds for which share groups do not deliver the message. The broker stores [`DELIVER_AT`]
@@ -139,23 +141,39 @@ pub fn is_reserved(name: &[u8]) -> bool {
         && (name == OBJECT.as_bytes() || has_dead_letter_prefix(name) || is_delivery_header(name))
 }
 
-/// The headers without those that a share group or a dead letter added to a record that is now published again.
+/// The headers without the history that a share group or a dead letter added to a record that is now published again.
 ///
-/// That includes an accompanying [`derived_message_id`]. It names the position of the original, and a first delivery
-/// does not have it. [`OBJECT`] is kept, because its removal depends on the value of the record.
+/// [`OBJECT`] is kept, because its removal depends on the value of the record.
 pub fn without_forwarded<'a>(
     headers: impl Iterator<Item = HeaderRef<'a>> + Clone,
 ) -> impl Iterator<Item = HeaderRef<'a>> + Clone {
-    let has_history = headers
-        .clone()
-        .any(|header| is_delivery_header(header.key) || has_dead_letter_prefix(header.key));
     let mut is_dead_letter_header = dead_letter_matcher();
-    headers.filter(move |header| {
-        let is_added_id = has_history
-            && header.key == MESSAGE_ID.as_bytes()
-            && header.value.is_some_and(is_derived_message_id);
-        !is_added_id && !is_delivery_header(header.key) && !is_dead_letter_header(header.key)
-    })
+    headers
+        .filter(move |header| !is_delivery_header(header.key) && !is_dead_letter_header(header.key))
+}
+
+/// Whether this is a [`MESSAGE_ID`] that no application has chosen: a [`generated_message_id`] or a [`derived_message_id`].
+///
+/// Such an id names one record. Stream processors copy the headers of an input to all its outputs, which would then count as
+/// duplicates of each other, so it is removed from the headers that an application publishes.
+#[inline]
+pub fn is_generated_id(header: HeaderRef<'_>) -> bool {
+    header.key == MESSAGE_ID.as_bytes()
+        && header.value.is_some_and(|id| match id.get(32) {
+            None => id.len() == 32 && id.starts_with(GENERATED_ID_PREFIX.as_bytes()),
+            Some(separator) => *separator == b'-' && is_derived_message_id(id),
+        })
+}
+
+/// The id that a publisher gives to its message `number`, counted from a random `seed`. It is written as 32 hex digits, of
+/// which the first 8 are fixed.
+#[inline]
+pub const fn generated_message_id(seed: u128, number: u64) -> u128 {
+    const PREFIX: u128 = match u128::from_str_radix(GENERATED_ID_PREFIX, 16) {
+        Ok(prefix) => prefix << 96,
+        Err(_) => unreachable!(),
+    };
+    PREFIX | (seed.wrapping_add(number as u128) & (u128::MAX >> 32))
 }
 
 /// The names that occur at most once in a record.
@@ -349,6 +367,22 @@ mod tests {
         let full = repeat_n(own, APPLICATION_HEADERS_MAX).chain(set);
         assert_eq!(check(full.clone()), Ok(()));
         assert_eq!(check(full.chain([own])), Err(RecordError::TooManyHeaders));
+    }
+
+    #[test]
+    fn only_ids_of_corelog_count_as_generated() {
+        let is_generated = |id: &str| is_generated_id(header(MESSAGE_ID, id));
+        let derived = derived_message_id(&[7; 16], 0, 9);
+        assert!(is_generated(&derived));
+        assert!(!is_generated(&format!("{derived}-hat")));
+        for seed in [0, u128::MAX] {
+            let id = format!("{:032x}", generated_message_id(seed, 1));
+            assert!(is_generated(&id));
+            assert!(!is_generated_id(header("parent", &id)));
+            for chosen in [format!("{id}-1"), format!("1-{id}"), format!("{seed:032x}")] {
+                assert!(!is_generated(&chosen), "{chosen}");
+            }
+        }
     }
 
     #[test]

@@ -133,19 +133,33 @@ fn is_upload(header: &HeaderRef<'_>) -> bool {
     header.key == UPLOAD_ID.as_bytes()
 }
 
+/// What a [generated id](headers::is_generated_id) in a published record means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum GeneratedIds {
+    /// It was copied from another record, and is removed.
+    Copied,
+    /// The publisher is corelog itself, which has already removed the copied ones.
+    Intended,
+}
+
 fn own_headers<'a>(
     record: &RecordRef<'a>,
+    ids: GeneratedIds,
 ) -> impl Iterator<Item = HeaderRef<'a>> + Clone + use<'a> {
     headers::without_forwarded(record.headers.clone())
         .filter(|header| header.key != OBJECT.as_bytes() && header.key != DELAY_MS.as_bytes())
+        .filter(move |header| ids == GeneratedIds::Intended || !headers::is_generated_id(*header))
 }
 
 /// Checks the headers of one record of a producer, and returns its upload.
 ///
 /// # Errors
 /// The record errors of [`rewrite_for_storage`].
-pub fn check_for_storage(record: &RecordRef<'_>) -> Result<Option<PayloadRef>, RecordError> {
-    headers::check(own_headers(record))?;
+pub fn check_for_storage(
+    record: &RecordRef<'_>,
+    ids: GeneratedIds,
+) -> Result<Option<PayloadRef>, RecordError> {
+    headers::check(own_headers(record, ids))?;
     if record.headers.clone().any(|header| is_upload(&header)) {
         let upload_id = headers::last(record.headers.clone(), UPLOAD_ID);
         return match upload_id.and_then(PayloadRef::from_upload_id) {
@@ -161,7 +175,7 @@ pub fn check_for_storage(record: &RecordRef<'_>) -> Result<Option<PayloadRef>, R
     }
 }
 
-/// Re-encodes a producer's batch, without compression, so that it has no header that only a broker may set, and its
+/// Re-encodes a producer's batch, without compression, so that it has no copied id and no header that only a broker may set, and its
 /// uploads become references. A [`DELAY_MS`] becomes a delivery time, counted from `received_ms`, which is also the timestamp
 /// of such a record if it has none. `body` is the decompressed body. Returns the batch and the references.
 ///
@@ -173,6 +187,7 @@ pub fn rewrite_for_storage(
     body: &[u8],
     batch_bytes_max: usize,
     received_ms: u64,
+    ids: GeneratedIds,
 ) -> Result<(Bytes, Vec<PayloadRef>), BatchError> {
     let mut builder = BatchBuilder::new(BatchOptions {
         batch_bytes_max,
@@ -190,7 +205,7 @@ pub fn rewrite_for_storage(
     for (index, record) in (0..).zip(record_refs(header, body)) {
         let record = record?;
         let upload =
-            check_for_storage(&record).map_err(|cause| BatchError::Record { index, cause })?;
+            check_for_storage(&record, ids).map_err(|cause| BatchError::Record { index, cause })?;
         let stored = upload
             .as_ref()
             .map(|reference| (reference.to_json(), reference.upload_id()));
@@ -215,7 +230,7 @@ pub fn rewrite_for_storage(
         let is_replaced = |header: &HeaderRef<'_>| {
             is_upload(header) || (delay_end.is_some() && header.key == DELIVER_AT.as_bytes())
         };
-        let kept = own_headers(&record).filter(|header| !is_replaced(header));
+        let kept = own_headers(&record, ids).filter(|header| !is_replaced(header));
         let timestamp_ms = match record.timestamp_ms(header) {
             NO_TIMESTAMP if delay_end.is_some() => received_ms.cast_signed(),
             timestamp_ms => timestamp_ms,

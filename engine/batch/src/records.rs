@@ -464,6 +464,8 @@ pub struct RecordScan {
     pub has_relative_delays: bool,
     /// Whether a record has the header [`crate::headers::UPLOAD_ID`].
     pub has_uploads: bool,
+    /// Whether a record has a header for which [`headers::is_generated_id`] holds.
+    pub has_generated_ids: bool,
     /// Offset delta of the first record with a header that only a broker may set.
     pub reserved_header_at: Option<i32>,
     /// The error for the first record that fails [`headers::check`]. Such a record can be read, but
@@ -484,6 +486,7 @@ pub fn scan_records(header: &BatchHeader, body: &[u8]) -> Result<RecordScan, Bat
         deliver_at_ms_max: 0,
         has_relative_delays: false,
         has_uploads: false,
+        has_generated_ids: false,
         reserved_header_at: None,
         header_error: None,
     };
@@ -524,6 +527,7 @@ impl RecordScan {
         for HeaderRef { key, value } in all {
             self.has_relative_delays |= key == headers::DELAY_MS.as_bytes();
             self.has_uploads |= key == headers::UPLOAD_ID.as_bytes();
+            self.has_generated_ids |= headers::is_generated_id(HeaderRef { key, value });
             if headers::is_reserved(key) {
                 self.reserved_header_at.get_or_insert(offset_delta);
             }

@@ -80,7 +80,7 @@ fn check_record(
     rules: &PublishRules,
 ) -> Result<(), PublishRejection> {
     let invalid = |cause| PublishRejection::from(BatchError::Record { index, cause });
-    check_for_storage(record).map_err(invalid)?;
+    check_for_storage(record, rules.generated_ids).map_err(invalid)?;
     rules.check_size(bytes, header.codec()?).map_err(invalid)?;
     if rules.requires_keys && record.key.is_none() {
         return Err(invalid(RecordError::NullKey));

@@ -6,6 +6,7 @@ use corelog_batch::Codec;
 
 use super::inheritance::is_lacking;
 use crate::admission::{RequestClass, admit};
+use crate::batch_validation::NOT_STORED;
 use crate::context::Context;
 use crate::disk::DiskLevel;
 use crate::drive::DriveState;
@@ -53,6 +54,7 @@ impl ProducerAdmission {
         cx: &mut Context,
     ) {
         let partition = publish.partition;
+        let is_inquiry = publish.batches.is_inquiry();
         let start = publish.batches.start();
         let deadline = publish.deadline;
         let waiter = if publish.ignores_min_insync {
@@ -73,6 +75,11 @@ impl ProducerAdmission {
             // The replica has resumed leading between two batches in flight. The producer is about to resend the first.
             Err(Rejection::OutOfOrderSequence(_)) if follows_redirect => {
                 cx.acknowledge(id, Err(Rejection::NotLeader));
+            }
+            // A successor may have stored the batch.
+            Err(NOT_STORED) if is_inquiry => {
+                let replica = partitions.expect_open(partition);
+                replica.reject_once_confirmed(id, NOT_STORED, deadline, cx);
             }
             Err(gap @ Rejection::OutOfOrderSequence(_)) => {
                 let replica = partitions.expect_open(partition);
@@ -102,8 +109,13 @@ impl ProducerAdmission {
         cx: &mut Context,
     ) -> Result<(), Rejection> {
         let replica_count = partitions.iter().len();
-        let replica = self.admit(&publish, partitions, cx)?;
-        let repeated = self.deduplicate(&publish, replica, replica_count, &cx.env.image)?;
+        let (replica, repeated) = if publish.batches.is_inquiry() {
+            (find_stored(&publish, partitions, cx)?, Vec::new())
+        } else {
+            let replica = self.admit(&publish, partitions, cx)?;
+            let repeated = self.deduplicate(&publish, replica, replica_count, &cx.env.image)?;
+            (replica, repeated)
+        };
         replica.append_as_leader(publish.batches, repeated, waiter, publish.deadline, cx)?;
         // A duplicate of a committed batch completes immediately.
         if replica.has_committed_publishes() {
@@ -409,5 +421,24 @@ impl ProducerAdmission {
 
     pub fn check_invariants(&self, checker: &mut Checker) {
         self.budget.check_invariants(checker);
+    }
+}
+
+/// The leader that has the records of an inquiry. No limit on new records applies, because nothing will be appended.
+#[cold]
+fn find_stored<'a>(
+    inquiry: &Publish,
+    partitions: &'a mut Partitions,
+    cx: &Context,
+) -> Result<&'a mut Replica, Rejection> {
+    let replica = partitions.resolve(inquiry.partition, cx.env)?;
+    replica.check_leader()?;
+    replica.check_appendable()?;
+    match replica
+        .producers()
+        .check(&inquiry.batches.batches()[0].header)
+    {
+        SequenceCheck::Duplicate(_) | SequenceCheck::OldDuplicate { .. } => Ok(replica),
+        _ => Err(NOT_STORED),
     }
 }

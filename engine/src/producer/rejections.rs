@@ -26,6 +26,7 @@
 //!    producer bumps its epoch in that case, which unblocks it immediately.
 
 use alloc::collections::BTreeMap;
+use core::num::NonZeroU32;
 
 use corelog_batch::BatchHeader;
 
@@ -233,6 +234,8 @@ impl<P: Ord + Clone> Default for ConnectionOrder<P> {
 #[derive(Clone, Copy, Debug)]
 pub struct Submission {
     start: Option<BatchStart>,
+    /// The number of its sequences, unless it has none or they are invalid.
+    count: Option<NonZeroU32>,
     received_at: Monotonic,
     /// The value for [`crate::partition::operation::Publish::follows_rejected`].
     pub follows_rejected: bool,
@@ -243,6 +246,12 @@ impl Submission {
     #[inline]
     pub fn is_idempotent(&self) -> bool {
         self.start.is_some()
+    }
+
+    /// The first sequence of the batch, and the number of its sequences.
+    #[inline]
+    pub fn sequences(&self) -> Option<(BatchStart, NonZeroU32)> {
+        self.start.zip(self.count)
     }
 }
 
@@ -258,8 +267,12 @@ impl<P: Ord + Clone> ConnectionOrder<P> {
         let header = BatchHeader::parse(records).ok();
         let start = header.as_ref().and_then(BatchStart::from_header);
         let has_earlier = |start| self.0.has_earlier(partition(), start, now);
+        let count = header
+            .filter(|header| header.base_sequence >= 0)
+            .and_then(|header| NonZeroU32::new(u32::try_from(header.record_count).ok()?));
         Submission {
             start,
+            count,
             received_at: now,
             follows_rejected: !self.0.is_empty() && start.is_some_and(has_earlier),
         }

@@ -18,7 +18,7 @@ use bytes::Bytes;
 use corelog_api::Field;
 use corelog_api::publish::PublishMessage;
 use corelog_batch::headers::{
-    DELIVER_AT, OBJECT, UPLOAD_ID, dead_letter_matcher, is_reserved, number,
+    DELIVER_AT, OBJECT, UPLOAD_ID, dead_letter_matcher, generated_message_id, is_reserved, number,
 };
 use corelog_batch::payload::PayloadRef;
 use corelog_batch::{
@@ -26,6 +26,7 @@ use corelog_batch::{
 };
 use corelog_engine::ids::{PartitionIndex, Producer, Sequence};
 use corelog_engine::metadata::slots::KeyRouting;
+use corelog_engine::producer::BatchStart;
 use corelog_engine::rejection::{DetailedRejection, Rejection};
 use corelog_engine::share::Contract;
 use corelog_engine::time::Wall;
@@ -61,7 +62,7 @@ pub struct PublishContext {
     /// Selects the partition, modulo the partition count, for all messages with neither a key nor a
     /// partition. Incrementing it per request spreads the load.
     pub unkeyed_partition_seed: u32,
-    /// A random value. The generated id of message `n` is this value plus `n`.
+    /// A random value, from which the generated ids count.
     pub message_id_seed: u128,
 }
 
@@ -96,6 +97,8 @@ pub struct PlannedMessage {
     pub message_id: String,
     /// Whether the request supplied the id.
     pub has_explicit_id: bool,
+    /// Its producer and sequence, if the request has a producer id.
+    pub start: Option<BatchStart>,
     /// The error, if the message was rejected.
     pub rejection: Option<DetailedRejection>,
 }
@@ -214,6 +217,8 @@ fn plan_indexed<'m>(
             partition: PartitionIndex(record.partition),
             message_id: record.message_id.into_owned(),
             has_explicit_id: record.has_explicit_id,
+            start: (producer.zip(record.sequence))
+                .map(|(producer, sequence)| BatchStart { producer, sequence }),
             rejection,
         });
     }
@@ -387,7 +392,7 @@ fn decode_message<'m>(
         }
         Field::Text(id) => (Cow::Borrowed(id.0.as_ref()), true),
         Field::Absent | Field::Null => {
-            let id = context.message_id_seed.wrapping_add(u128::from(index));
+            let id = generated_message_id(context.message_id_seed, index.into());
             (Cow::Owned(format!("{id:032x}")), false)
         }
     };

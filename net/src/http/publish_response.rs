@@ -114,6 +114,8 @@ fn apply_outcome(
     outcome: &Result<Published, Rejection>,
     offset_delta: u64,
 ) {
+    // The outcome of an inquiry replaces that of the refused message.
+    let explanation = view.error.take().and_then(|error| error.detail);
     match outcome {
         Ok(published) => {
             let repeated = &published.repeated;
@@ -141,7 +143,6 @@ fn apply_outcome(
                 api::PublishStatus::Rejected
             }
             .into();
-            let explanation = view.error.take().and_then(|error| error.detail);
             view.error = Some(item_problem(*rejection, explanation));
         }
     }

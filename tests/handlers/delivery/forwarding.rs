@@ -1,11 +1,14 @@
 //! Messages that are published again with the headers that the broker has added.
 
+use std::collections::BTreeSet;
+
 use corelog_batch::headers::{self, dead_letter};
 use corelog_batch::payload::PayloadRef;
 use corelog_batch::{BatchBuilder, BatchOptions, Codec, HeaderRef, batches};
 use corelog_harness::kafka::Connection;
 use corelog_harness::wait;
 use corelog_steps::delivery::dead_letters::Group;
+use corelog_steps::delivery::payloads;
 use corelog_steps::message;
 use corelog_wire::*;
 use serde_json::{Value, json};
@@ -73,6 +76,54 @@ fn kafka_record_is_stored_without_the_headers_of_the_broker() {
         assert_eq!(message["payload"], value);
         assert_ne!(message["message_id"], derived_id);
     }
+}
+
+#[test]
+fn outputs_with_the_headers_of_one_input_are_no_duplicates() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("in", 1, json!({}));
+    fixture.create_topic(
+        "out",
+        1,
+        json!({ "corelog.deduplication.window.ms": "300000" }),
+    );
+    fixture.publish("in", &[("k", "order")]);
+    let input = fixture.get("/v1/topics/in/partitions/0/messages/0");
+    let generated = input["message_id"].as_str().unwrap();
+    // A mirror and a delivery from a retry log add such a header.
+    let derived = headers::derived_message_id(&[7; 16], 0, 9);
+    let chosen = "0123456789abcdef0123456789abcdef";
+    let mut kafka = fixture.broker().kafka().unwrap();
+    for id in [generated, &derived, chosen] {
+        let copied = [HeaderRef {
+            key: headers::MESSAGE_ID.as_bytes(),
+            value: Some(id.as_bytes()),
+        }];
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        for item in ["hat", "scarf"] {
+            let now_ms = fixture.cluster.clock.now_ms().cast_signed();
+            builder
+                .append(now_ms, Some(b"k"), Some(item.as_bytes()), &copied)
+                .unwrap();
+        }
+        let response = kafka.produce("out", 0, builder.build().unwrap().freeze());
+        assert_eq!(response.unwrap().error_code, ErrorCode::NONE);
+    }
+    let explicit = json!({ "message_key": "k", "payload": "order", "message_id": generated });
+    fixture.publish_json("out", json!([explicit, explicit]));
+
+    let (stored, _) = fixture.search("out", json!({}));
+    assert_eq!(
+        payloads(&stored),
+        ["hat", "scarf", "hat", "scarf", "hat", "order"]
+    );
+    let ids = Vec::from_iter(
+        stored
+            .iter()
+            .map(|message| message["message_id"].as_str().unwrap()),
+    );
+    assert_eq!(ids[4..], [chosen, generated]);
+    assert_eq!(BTreeSet::from_iter(ids).len(), stored.len());
 }
 
 #[test]

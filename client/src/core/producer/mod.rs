@@ -36,14 +36,13 @@ mod transaction;
 use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU32;
 
-use corelog_batch::headers::without_forwarded;
 use corelog_batch::{HEADER_BYTES, HeaderRef};
 use corelog_wire::{
     ErrorCode, InitProducerIdRequest, PartitionProduceData, ProduceRequest, Records,
     TopicProduceData, WireString,
 };
 
-use self::message_id::MESSAGE_ID_BYTES_MAX;
+use self::message_id::{MESSAGE_ID_BYTES_MAX, own_headers};
 pub use self::message_id::{MESSAGE_ID_HEADER, MessageId};
 use self::outcome::PendingRecord;
 pub use self::outcome::{
@@ -312,11 +311,11 @@ impl ProducerCore {
                 });
             }
             None => {
-                // A forwarded record already has a message id header.
+                // A forwarded record keeps an id that its application has chosen.
                 let has_id = |header: HeaderRef<'_>| header.key == MESSAGE_ID_HEADER.as_bytes();
-                has_generated_id = self.settings.message_ids
-                    && !without_forwarded(record.headers.iter().copied()).any(has_id);
-                id_text = MessageId(self.first_message_id.wrapping_add(id.0.into())).to_hex();
+                has_generated_id =
+                    self.settings.message_ids && !own_headers(record.headers).any(has_id);
+                id_text = MessageId::generate(self.first_message_id, id.0).to_hex();
                 has_generated_id.then_some(id_text.as_slice())
             }
         };

@@ -293,7 +293,7 @@ impl BatchOutcome {
                     durability: *durability,
                     message_id: entry
                         .has_generated_id
-                        .then(|| MessageId(self.first_message_id.wrapping_add(entry.id.0.into()))),
+                        .then(|| MessageId::generate(self.first_message_id, entry.id.0)),
                 }),
                 Outcome::Failed(failure) => Err(PublishError::Failed(failure.clone())),
                 Outcome::Unknown(failure) => Err(PublishError::Unknown(failure.clone())),

@@ -15,13 +15,14 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
-use corelog_batch::headers::{without_forwarded, without_repeats};
+use corelog_batch::headers::without_repeats;
 use corelog_batch::{
     BatchBuilder, BatchHeader, BatchOptions, BuildError, HeaderRef, decompress, record_refs,
 };
 use corelog_wire::{ErrorCode, WireString};
 
 use super::SendId;
+use super::message_id::own_headers;
 use super::outcome::{PendingRecord, PublishId};
 use super::record::{BATCH_BYTES_MAX, EnqueueError, ProducerRecord};
 use super::settings::ProducerSettings;
@@ -564,9 +565,7 @@ fn append_to(
         key: name.as_bytes(),
         value: Some(text.as_bytes()),
     });
-    let headers = without_forwarded(record.headers.iter().copied())
-        .chain(delays)
-        .chain(id_header);
+    let headers = own_headers(record.headers).chain(delays).chain(id_header);
     // A forwarded record may have these headers already, and a broker rejects a repeated one.
     let headers = without_repeats(headers);
     builder

@@ -40,7 +40,7 @@ pub struct ProducerRecord<'a> {
     /// with the current time. With `delay_ms`, the broker does.
     pub timestamp_ms: i64,
     /// A message id of 1 to 256 bytes. If `None`, the producer generates one unless its settings
-    /// disable that.
+    /// disable that. Set it to pass on a generated id, which is removed from `headers`.
     pub message_id: Option<&'a str>,
     /// Overrides the producer's delivery timeout, in milliseconds. Records share a batch only if
     /// their deadlines are close, so mixing timeouts within a partition reduces throughput.

@@ -228,8 +228,14 @@ fn unkeyed_messages_share_partition_and_explicit_partition_overrides_key() {
 #[test]
 fn generated_message_ids_are_distinct() {
     let plan = plan(r#"{"messages":[{"payload":"a"},{"payload":"b","message_id":null}]}"#).unwrap();
-    assert_eq!(plan.messages[0].message_id, format!("{:032x}", 0xff));
-    assert_eq!(plan.messages[1].message_id, format!("{:032x}", 0x100));
+    assert_eq!(
+        plan.messages[0].message_id,
+        format!("c0e1061d{:024x}", 0xff)
+    );
+    assert_eq!(
+        plan.messages[1].message_id,
+        format!("c0e1061d{:024x}", 0x100)
+    );
     let (_, records) = decode_batch(&plan.batches[0].bytes);
     let header = records[1].headers.iter().next().unwrap();
     assert_eq!(header.value.unwrap(), plan.messages[1].message_id);

@@ -3,6 +3,7 @@
 use std::cell::Cell;
 
 use corelog_batch::KeyHash;
+use corelog_batch::payload::GeneratedIds;
 use corelog_wire::{ApiVersionsRequest, WireString};
 
 /// The number of partitions from which one metadata refresh serves librdkafka better than a hint for each moved leader.
@@ -77,6 +78,14 @@ impl ClientLibrary {
             Kind::Impatient | Kind::Unidentified => 3_000,
             // franz-go lets five seconds pass between two refreshes, and holds back the partition meanwhile.
             Kind::Standard => 7_000,
+        }
+    }
+
+    /// Only the Rust client generates message ids.
+    pub fn generated_ids(&self) -> GeneratedIds {
+        match self.kind() {
+            Kind::Native => GeneratedIds::Intended,
+            _ => GeneratedIds::Copied,
         }
     }
 

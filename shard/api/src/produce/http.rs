@@ -1,6 +1,7 @@
 //! `POST /v1/topics/{topic}/messages:publish`.
 
 pub mod producers;
+mod refusals;
 
 use std::collections::BTreeSet;
 use std::num::NonZeroU32;
@@ -195,6 +196,13 @@ pub(crate) async fn publish(
                 plan.messages[index as usize].rejection = Some(explained);
             }
         }
+    }
+    if plan
+        .messages
+        .first()
+        .is_some_and(|first| first.start.is_some())
+    {
+        refusals::find_stored(service, &mut produce, topic, &mut plan, &mut outcomes).await;
     }
     let work = entry_work(plan.messages.len());
     Ok(offload_if_large(service, work, move || publish_response(&plan, &outcomes)).await)

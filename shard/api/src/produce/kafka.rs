@@ -25,7 +25,7 @@ use corelog_runtime::{clock, end_stage};
 use corelog_wire::{ApiKey, ErrorCode, ProduceTopic, ProduceView};
 
 use self::known_topics::{KnownTopic, KnownTopics};
-use super::service::{PendingPublish, Produce};
+use super::service::{Inquiry, PendingPublish, Produce};
 use crate::cluster::kafka::failover::{current_leader, wait_for_leader};
 use crate::counters::Counter;
 use crate::kafka::call::{Call, Disconnect, ResponseAction};
@@ -63,6 +63,8 @@ struct Entry {
 struct Failure {
     error: PublishRejection,
     invalid_records: Option<Box<InvalidRecords>>,
+    /// Tells whether an earlier attempt has stored the batch.
+    inquiry: Option<Inquiry>,
 }
 
 /// A Produce request. Its partitions succeed or fail independently. A success means that the topic's durability level was
@@ -107,7 +109,12 @@ impl Publishing {
         }
         if let Ok(produce) = &mut this.admitted {
             produce.list_invalid_records();
-            produce.set_library(refresh.library.default_hash(), refresh.library.grace_ms());
+            let library = &refresh.library;
+            produce.set_library(
+                library.default_hash(),
+                library.grace_ms(),
+                library.generated_ids(),
+            );
             if let Some(id) = &this.request.transactional_id
                 && let Err(rejection) = produce.set_transaction(transaction(id, this.call.version))
             {
@@ -167,6 +174,7 @@ impl Publishing {
                         Err(rejection) => break 'submit Err(Failure::of(rejection)),
                     };
                     let follows_rejected = submission.follows_rejected;
+                    let sequences = submission.sequences();
                     let outcome = produce
                         .submit(target, partition, records, follows_rejected)
                         .await;
@@ -176,12 +184,22 @@ impl Publishing {
                                 .on_batch(id, check, is_idempotent, &self.call.shard);
                         prompts_refresh |= is_reminded && outcome.is_ok();
                     }
-                    outcome.map_err(|error| {
-                        Box::new(Failure {
-                            error,
-                            invalid_records: produce.take_invalid_records(),
-                        })
-                    })
+                    let error = match outcome {
+                        Ok(pending) => break 'submit Ok(pending),
+                        Err(error) => error,
+                    };
+                    let invalid_records = produce.take_invalid_records();
+                    let inquiry = match sequences.filter(|_| Inquiry::is_needed(error.rejection)) {
+                        Some((start, count)) => {
+                            Box::pin(produce.inquire(target, partition, start, count)).await
+                        }
+                        None => None,
+                    };
+                    Err(Box::new(Failure {
+                        error,
+                        invalid_records,
+                        inquiry,
+                    }))
                 };
                 let rejection = outcome
                     .as_ref()
@@ -255,6 +273,11 @@ impl Publishing {
     fn result(&self, entry: &Entry) -> Result<&Published, PublishRejection> {
         match (&entry.outcome, &self.admitted) {
             (Ok(pending), Ok(produce)) => Ok(produce.result(*pending)?),
+            (Err(failure), Ok(produce))
+                if let Some(answer) = failure.inquiry.and_then(|asked| produce.answer(asked)) =>
+            {
+                Ok(answer?)
+            }
             (Err(failure), _) => Err(failure.error),
             (Ok(_), Err(_)) => unreachable!("a rejected request has submitted a batch"),
         }
@@ -280,6 +303,7 @@ impl Failure {
         Box::new(Self {
             error: error.into(),
             invalid_records: None,
+            inquiry: None,
         })
     }
 }
@@ -375,6 +399,7 @@ impl Publishing {
             partition.error_message = Some(message.into());
         }
         if let Err(failure) = &entry.outcome
+            && failure.error == error
             && let Some(invalid) = &failure.invalid_records
         {
             partition.record_errors = record_errors(invalid);

@@ -12,6 +12,7 @@
 //! 5. Each core receives the batches of a request in the order in which they were submitted. Once a group could not be
 //!    sent, no later one is sent to that core.
 
+mod inquiry;
 mod target;
 mod validation;
 
@@ -20,6 +21,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use corelog_batch::payload::GeneratedIds;
 use corelog_batch::{Compression, KeyHash};
 use corelog_engine::admission::RequestClass;
 use corelog_engine::batch_validation::{
@@ -38,6 +40,7 @@ use corelog_engine::time::Monotonic;
 use corelog_engine::transaction::TransactionRef;
 use corelog_runtime::tenants;
 
+pub use self::inquiry::Inquiry;
 pub use self::target::ProduceTarget;
 use self::target::Reception;
 use self::validation::Validation;
@@ -80,6 +83,7 @@ pub struct Produce {
     client_default: Option<KeyHash>,
     /// The [`KeyCheck::grace_ms`] of that library.
     grace_ms: u16,
+    generated_ids: GeneratedIds,
     key_check: Option<(TopicId, KeyCheck)>,
     groups: Vec<Group>,
     /// The groups before this index are sent.
@@ -185,8 +189,10 @@ impl Produce {
         Ok(())
     }
 
-    /// Names the default hash of the producer's client library, if that is known, and its [`KeyCheck::grace_ms`].
-    pub fn set_library(&mut self, default_hash: Option<KeyHash>, grace_ms: u16) {
+    /// Names the default hash of the producer's client library, if that is known, its [`KeyCheck::grace_ms`], and where its
+    /// generated ids come from.
+    pub fn set_library(&mut self, default_hash: Option<KeyHash>, grace_ms: u16, ids: GeneratedIds) {
+        self.generated_ids = ids;
         self.client_default = default_hash;
         self.grace_ms = grace_ms;
     }
@@ -265,7 +271,11 @@ impl Produce {
         if let Some(rejection) = self.quota_rejection {
             return Err(rejection.into());
         }
-        let mut validation = Validation::new(records, self.received.apply_to(target.rules));
+        let rules = PublishRules {
+            generated_ids: self.generated_ids,
+            ..self.received.apply_to(target.rules)
+        };
+        let mut validation = Validation::new(records, rules);
         let validator = &mut validation.validator;
         validator.list_invalid_records(self.invalid_record_limit);
         if let Some(routing) = &target.routing {
@@ -427,7 +437,31 @@ impl Produce {
         meter.charge_batch(batches.record_count(), bytes);
         // A leader holds a batch while it pins its payloads, and keeps later ones behind it only by producer id.
         let is_barrier = !batches.references().is_empty() && batches.start().is_none();
-        let owner = self.service.find_owner(partition)?;
+        let (pending, next) = self.add_to_group(Publish {
+            partition,
+            batches,
+            leader_epoch: None,
+            deadline: self.deadline,
+            follows_rejected: destination.follows_rejected,
+            ignores_min_insync: self.ignores_min_insync,
+            transaction,
+            serial: None,
+            key_check: self.key_check.map(|(_, check)| check),
+        })?;
+        Ok((
+            pending,
+            if is_barrier {
+                NextStep::AwaitResult
+            } else {
+                next
+            },
+        ))
+    }
+
+    /// Adds a publish to the unsent group of its core.
+    #[inline(always)]
+    fn add_to_group(&mut self, publish: Publish) -> Result<(PendingPublish, NextStep), Rejection> {
+        let owner = self.service.find_owner(publish.partition)?;
         let recent = &self.groups[self.dispatched..];
         let latest = recent.iter().rposition(|group| group.owner == owner);
         let group = match latest {
@@ -447,22 +481,11 @@ impl Produce {
             unreachable!("a batch joins a group that was sent")
         };
         let index = publishes.len();
+        let stored = publish.batches.bytes().len();
         *bytes += stored;
-        publishes.push(Publish {
-            partition,
-            batches,
-            leader_epoch: None,
-            deadline: self.deadline,
-            follows_rejected: destination.follows_rejected,
-            ignores_min_insync: self.ignores_min_insync,
-            transaction,
-            serial: None,
-            key_check: self.key_check.map(|(_, check)| check),
-        });
+        publishes.push(publish);
         let is_full = |image: &Image| is_group_full(image, publishes.len(), *bytes);
-        let next = if is_barrier {
-            NextStep::AwaitResult
-        } else if stored >= LARGE_PUBLISH_BYTES || self.service.shard.image(is_full) {
+        let next = if stored >= LARGE_PUBLISH_BYTES || self.service.shard.image(is_full) {
             NextStep::Send
         } else {
             NextStep::Nothing
@@ -643,6 +666,7 @@ impl Publisher<'_> {
             invalid_records: None,
             client_default: None,
             grace_ms: 0,
+            generated_ids: GeneratedIds::Intended,
             key_check: None,
             groups: Vec::with_capacity(1),
             dispatched: 0,

@@ -122,6 +122,19 @@ fn message_id_is_generated_unless_supplied() {
         ..record
     };
     producer.publish(&forwarded, 0, 0).unwrap();
+    let generated = "c0e1061d0000000000000000000000ff";
+    let copied_headers = [HeaderRef {
+        value: Some(generated.as_bytes()),
+        ..forwarded_headers[0]
+    }];
+    for message_id in [None, Some(generated)] {
+        let copy = ProducerRecord {
+            headers: &copied_headers,
+            message_id,
+            ..record
+        };
+        producer.publish(&copy, 0, 0).unwrap();
+    }
     let send = producer.next_request(&metadata, 0).unwrap();
     let ids: Vec<_> = record_headers(&send)
         .into_iter()
@@ -131,11 +144,18 @@ fn message_id_is_generated_unless_supplied() {
             headers[0].1.clone()
         })
         .collect();
-    let generated = "000000000000000000000000000000ff";
-    assert_eq!(ids, [generated, "order-4711", "forwarded-id"]);
+    let of_copy = "c0e1061d000000000000000000000102";
+    assert_eq!(
+        ids,
+        [generated, "order-4711", "forwarded-id", of_copy, generated]
+    );
     let receipts = receipts(&mut producer, &send);
     let reported: Vec<_> = receipts.iter().map(|receipt| receipt.message_id).collect();
-    assert_eq!(reported, [Some(MessageId(0xff)), None, None]);
+    let parse = |id| Some(MessageId(u128::from_str_radix(id, 16).unwrap()));
+    assert_eq!(
+        reported,
+        [parse(generated), None, None, parse(of_copy), None]
+    );
 
     for length in [0, 257] {
         let id = "x".repeat(length);
