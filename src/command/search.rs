@@ -11,8 +11,8 @@ use corelog_api::messages::{
     HeaderFilter, Isolation, Message, MessageFilter, MessageTransaction, PartitionError, Position,
     ReadRequest,
 };
-use corelog_api::operations;
-use corelog_api::search::{SearchProgress, SearchRequest, SearchScope};
+use corelog_api::search::{SearchProgress, SearchRequest};
+use corelog_api::{Open, operations};
 use corelog_cli::shell::ShellCommand;
 use corelog_client::admin::{AdminClient, AdminError};
 use corelog_tools::StopRequest;
@@ -40,7 +40,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 pub struct SearchArguments {
     /// Topic name.
     topic: String,
-    /// Only messages with this key. Reads only the partitions of the key.
+    /// Only messages with this key.
     #[arg(short, long)]
     key: Option<String>,
     /// Like --key, for a binary key.
@@ -67,10 +67,11 @@ pub struct SearchArguments {
     /// Read only these partitions, separated by commas.
     #[arg(short, long, value_delimiter = ',')]
     partition: Vec<u32>,
-    /// Read all partitions, for a key whose producer chooses partitions itself.
+    /// Read all partitions, even if the key or the id points to some.
     #[arg(long, conflicts_with = "partition")]
     all_partitions: bool,
-    /// With read_committed, skip aborted transactions and stop at the oldest open one.
+    /// With read_committed, skip aborted transactions and stop at the oldest open one. By default, their messages are marked,
+    /// or omitted with --format and --follow.
     #[arg(long, value_name = "LEVEL")]
     #[arg(value_parser = one_of::<Isolation>(&["read_uncommitted", "read_committed"]))]
     isolation: Option<Isolation>,
@@ -137,6 +138,7 @@ pub fn run(arguments: &SearchArguments, output: &Output) -> Result<(), Failure> 
         format: chosen.unwrap_or_else(RecordFormat::escaped_lines),
         decoder,
         printed: 0,
+        omitted: 0,
     };
     if arguments.follow {
         searcher.follow()
@@ -156,6 +158,8 @@ struct Searcher<'a> {
     /// Whether each line starts with the position and the time.
     has_prefix: bool,
     printed: u64,
+    /// The uncommitted messages that were found, but not printed.
+    omitted: u64,
 }
 
 impl Searcher<'_> {
@@ -178,13 +182,11 @@ impl Searcher<'_> {
         };
         let bar = self.output.progress(Some(100), Unit::Fraction);
         let mut summary = String::new();
-        let mut is_likely = false;
         let mut has_gaps = false;
         for page in client.search(&arguments.topic, request) {
             let page = page?;
             bar.suspend(|| self.print(&page.messages, &page.errors))?;
             summary = self.summary(&page.progress);
-            is_likely = page.scope == SearchScope::LikelyKey;
             has_gaps |= !page.errors.is_empty();
             bar.set_position(page.progress.percent.into());
             bar.set_message(summary.clone());
@@ -197,9 +199,11 @@ impl Searcher<'_> {
             return Err(Failure::interrupted(format!("canceled; {summary}")));
         }
         self.output.note(&summary);
-        if is_likely && self.printed == 0 {
-            self.output
-                .note("if the producer chooses partitions itself, add --all-partitions");
+        if self.omitted > 0 {
+            self.output.note(&format!(
+                "omitted {} of aborted or open transactions, which --format cannot mark; add --isolation read_uncommitted to print them",
+                counted(self.omitted, "message")
+            ));
         }
         if has_gaps {
             return Err(Failure::new(
@@ -234,8 +238,7 @@ impl Searcher<'_> {
             let request = ReadRequest {
                 positions: positions.collect(),
                 filter: Some(self.filter.clone()),
-                // A read has another default than a search.
-                isolation: Some(arguments.isolation.unwrap_or_default()),
+                isolation: arguments.isolation,
                 envelope: Some(arguments.envelope),
                 max_wait_ms: Some(FOLLOW_WAIT_MS),
                 ..ReadRequest::default()
@@ -290,8 +293,8 @@ impl Searcher<'_> {
                 ))
             })?;
             let end = match self.arguments.isolation {
-                Some(Isolation::ReadCommitted) => log.last_stable_offset,
-                _ => log.high_watermark,
+                Some(Isolation::ReadUncommitted) => log.high_watermark,
+                Some(Isolation::ReadCommitted) | None => log.last_stable_offset,
             };
             Ok((partition, end))
         };
@@ -320,7 +323,16 @@ impl Searcher<'_> {
         errors: &[PartitionError<'_>],
     ) -> Result<(), Failure> {
         let mut out = BufWriter::new(io::stdout().lock());
-        for message in messages.iter().take(self.remaining() as usize) {
+        let omits_uncommitted =
+            self.arguments.format.is_some() && self.arguments.isolation.is_none();
+        for message in messages {
+            if self.remaining() == 0 {
+                break;
+            }
+            if omits_uncommitted && uncommitted_outcome(message).is_some() {
+                self.omitted += 1;
+                continue;
+            }
             if self.has_prefix {
                 write_prefix(&mut out, message)?;
             }
@@ -345,11 +357,15 @@ impl Searcher<'_> {
     }
 }
 
+/// The outcome of the message's transaction, unless that is known to be committed.
+fn uncommitted_outcome(message: &Message) -> Option<&Open<MessageTransaction>> {
+    let outcome = message.transaction.as_ref();
+    outcome.filter(|outcome| **outcome != MessageTransaction::Committed)
+}
+
 fn write_prefix(out: &mut impl Write, message: &Message) -> io::Result<()> {
     write!(out, "{}:{}", message.partition, message.offset)?;
-    if let Some(outcome) = &message.transaction
-        && *outcome != MessageTransaction::Committed
-    {
+    if let Some(outcome) = uncommitted_outcome(message) {
         write!(out, " ({outcome})")?;
     }
     let time = message

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use corelog_api::search::SearchScope;
 use corelog_api::trace::{GroupTrace, TraceEvent, TraceRemedy, TraceRequest, TracedMessage};
 
 use super::check_own_topic;
@@ -36,7 +35,7 @@ pub struct TraceArguments {
     /// Read only this partition.
     #[arg(short, long)]
     partition: Option<u32>,
-    /// Read all partitions, for a key whose producer chooses partitions itself.
+    /// Read all partitions, even if the key or the id points to some.
     #[arg(long, conflicts_with = "partition")]
     all_partitions: bool,
     /// Show only this group.
@@ -80,11 +79,9 @@ pub fn run(arguments: &TraceArguments, output: &Output) -> Result<(), Failure> {
     let mut notes = BTreeSet::new();
     let mut suggested = BTreeSet::new();
     let mut printed = 0;
-    let mut is_likely = false;
     'pages: for page in client.trace(topic, request) {
         let page = page?;
         notes.extend(page.notes);
-        is_likely = page.scope == SearchScope::LikelyKey;
         bar.set_position(page.progress.percent.into());
         for mut message in page.messages {
             add_connection_flags(&mut message, &flags);
@@ -111,9 +108,6 @@ pub fn run(arguments: &TraceArguments, output: &Output) -> Result<(), Failure> {
     bar.finish_and_clear();
     if printed == 0 {
         output.note("No message matches.");
-        if is_likely {
-            output.note("If the producer chooses partitions itself, add --all-partitions.");
-        }
     }
     notes.iter().for_each(|note| output.note(&escape(note)));
     Ok(())

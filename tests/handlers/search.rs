@@ -193,59 +193,29 @@ fn checked_key_reads_only_its_partitions_after_growth() {
 }
 
 #[test]
-fn unchecked_key_is_found_under_every_partitioner_and_count() {
+fn unchecked_key_is_found_in_every_partition() {
     let fixture = Fixture::standalone();
-    let publish_with_each_hash = |count: u32| {
-        let message = |hash: KeyHash| json!({ "message_key": "ada", "payload": "x", "partition": hash.of(b"ada") % count });
-        fixture.publish_json("orders", json!(KeyHash::ALL.map(message)));
-    };
-    let alter = |settings: Value| {
+    fixture.create_topic("orders", 7, json!({}));
+    let message =
+        |partition| json!({ "message_key": "ada", "payload": "x", "partition": partition });
+    fixture.publish_json("orders", (0..7).map(message).collect());
+    // A later contract says nothing about the stored keys.
+    for settings in [
+        json!({}),
+        json!({ "corelog.order": "key", "corelog.partitioner": "crc32" }),
+    ] {
         fixture.call(
             "PATCH",
             "/v1/topics/orders",
             &json!({ "settings": settings }),
         );
-    };
-    fixture.create_topic("orders", 7, json!({}));
-    publish_with_each_hash(7);
-    // A later contract says nothing about the stored keys.
-    alter(json!({ "corelog.order": "key", "corelog.partitioner": "crc32" }));
-    let (found, last) = fixture.search("orders", by_key("ada"));
-    assert_eq!((found.len(), &last["scope"]), (3, &json!("likely_key")));
-
-    alter(json!({ "corelog.order": "none" }));
-    grow(&fixture, "orders", 12);
-    publish_with_each_hash(12);
-    let (found, last) = fixture.search("orders", by_key("ada"));
-    assert_eq!((found.len(), &last["scope"]), (6, &json!("likely_key")));
-    assert!(last["progress"]["partitions"].as_u64() <= Some(6));
-
-    let mut everywhere = by_key("ada");
-    everywhere["all_partitions"] = json!(true);
-    assert_eq!(
-        fixture.search("orders", everywhere).1["progress"]["partitions"],
-        12
-    );
-    alter(json!({ "corelog.partitioner": "client" }));
-    alter(json!({ "corelog.partitioner": "murmur2" }));
-    wait::for_state(
-        || fixture.search("orders", by_key("ada")).1,
-        |last| last["scope"] == "all",
-    );
-}
-
-#[test]
-fn key_reads_all_partitions_of_a_dead_letter_topic() {
-    let fixture = Fixture::standalone();
-    fixture.create_topic("failures", 4, json!({}));
-    fixture.create_topic("orders.workers.dlq", 4, json!({}));
-    let settings = json!({ "settings": { "corelog.dead_letter.topic": "failures" } });
-    fixture.call("PATCH", "/v1/groups/billing/settings", &settings);
-    for topic in ["failures", "orders.workers.dlq"] {
-        wait::for_state(
-            || fixture.search(topic, by_key("ada")).1,
-            |last| last["scope"] == "all",
+        let (found, last) = fixture.search("orders", by_key("ada"));
+        assert_eq!((found.len(), &last["scope"]), (7, &json!("all")));
+        let traced = fixture.post(
+            "/v1/topics/orders/messages:trace",
+            json!({ "message_key": "ada" }),
         );
+        assert_eq!(traced["scope"], "all");
     }
 }
 
@@ -275,6 +245,26 @@ fn search_tells_the_outcome_of_transactions() {
     ]);
     wait::for_state(|| outcomes("read_uncommitted"), |found| *found == all);
     assert_eq!(outcomes("read_committed"), json!([["kept", "committed"]]));
+
+    let (found, _) = fixture.search("orders", json!({}));
+    let read_each = |query: &str| {
+        Value::from_iter(found.iter().map(|message| {
+            let path = format!(
+                "/v1/topics/orders/partitions/0/messages/{}{query}",
+                message["offset"]
+            );
+            match fixture.request("GET", &path, &Value::Null) {
+                (200, read) => json!([read["payload"], read["transaction"]]),
+                (status, _) => json!(status),
+            }
+        }))
+    };
+    assert_eq!(read_each("?isolation=read_uncommitted"), all);
+    assert_eq!(read_each(""), json!([all[0], 404, 416, all[3]]));
+    assert_eq!(
+        read_each("?isolation=read_committed"),
+        json!([all[0], 404, 416, 416])
+    );
 }
 
 #[test]

@@ -26,17 +26,6 @@ pub struct KeyHistory {
     checked: Option<KeyHashes>,
 }
 
-/// The partitions in which to look for a key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum KeyPartitions {
-    /// No other partition has accepted the key.
-    Only(BTreeSet<u32>),
-    /// No default partitioner chooses another partition, but a producer may have.
-    Likely(BTreeSet<u32>),
-    /// Nothing is known.
-    Any,
-}
-
 impl KeyHistory {
     /// The history of a new, empty topic.
     pub(crate) fn new(settings: &TopicSettings, count: u32) -> Option<Self> {
@@ -70,20 +59,18 @@ impl KeyHistory {
         self.counts.len() > 1
     }
 
-    pub(crate) fn partitions_of(&self, key: &[u8]) -> KeyPartitions {
+    /// The only partitions that have accepted `key`, if the topic has checked all its keys.
+    pub(crate) fn partitions_of(&self, key: &[u8]) -> Option<BTreeSet<u32>> {
+        if KeyHashes::ALL.iter().any(|hash| hash.scatters(key)) {
+            return None;
+        }
         let mut partitions = BTreeSet::new();
-        for hash in self.checked.unwrap_or(KeyHashes::ALL).iter() {
+        for hash in self.checked?.iter() {
             let value = hash.of(key);
             let counts = self.counts.iter();
             partitions.extend(counts.filter_map(|count| value.checked_rem(*count)));
         }
-        if KeyHashes::ALL.iter().any(|hash| hash.scatters(key)) {
-            KeyPartitions::Any
-        } else if self.checked.is_some() {
-            KeyPartitions::Only(partitions)
-        } else {
-            KeyPartitions::Likely(partitions)
-        }
+        Some(partitions)
     }
 }
 

@@ -67,7 +67,7 @@ pub use image::{
     Broker, HostedReplica, Image, LeaderExclusion, Partition, RebalanceState, Replica, Topic,
     TopicTag, group_partition, qualified_name,
 };
-pub use key_history::{KeyHistory, KeyPartitions};
+pub use key_history::KeyHistory;
 pub use record::{
     Address, BrokerRegistered, ElectionStarted, GroupConfigChange, LeaderAssigned, LossAccepted,
     MetadataRecord, PartitionAssignment, RedriveChange, ReplicaAssignment, SubscriptionCreated,

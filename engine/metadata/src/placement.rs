@@ -11,6 +11,7 @@
 //! 3. Every hash is reduced modulo the partition count, and a cutover multiplies that count. A key therefore moves from its
 //!    source to one of that source's new partitions, whichever candidate remains.
 
+use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 use core::num::NonZeroU32;
@@ -21,7 +22,7 @@ use corelog_base::partitioner::{KeyHashes, PartitionerConflict};
 use corelog_batch::{KeyHash, SlotTable};
 use minicbor::{Decode, Encode};
 
-use super::{Image, KeyHistory, KeyPartitions, MetadataRecord, Partitioner, Topic};
+use super::{Image, KeyHistory, MetadataRecord, Partitioner, Topic};
 use crate::slot_map::{KeyRouting, SlotMap};
 
 pub use crate::settings::KeyPlacement;
@@ -57,15 +58,15 @@ impl Topic {
         })
     }
 
-    /// The partitions that may have messages with `key`, including those from before the topic grew.
-    pub fn partitions_of_key(&self, key: &[u8]) -> KeyPartitions {
+    /// The partitions that may have messages with `key`, including those from before the topic grew. `None` if any may.
+    pub fn partitions_of_key(&self, key: &[u8]) -> Option<BTreeSet<u32>> {
         match (self.partitioner, &self.slot_map, &self.key_history) {
             (Partitioner::Routed, Some(map), _) => {
                 let lineage = map.lineage(map.table().partition_of(key));
-                KeyPartitions::Only(lineage.into_iter().collect())
+                Some(lineage.into_iter().collect())
             }
             (Partitioner::Murmur2, _, Some(history)) => history.partitions_of(key),
-            _ => KeyPartitions::Any,
+            _ => None,
         }
     }
 

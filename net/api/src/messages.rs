@@ -280,7 +280,7 @@ pub struct Envelope {
     pub payload_encryption: Option<String>,
 }
 
-/// The outcome of the transaction that wrote a message. Only a search reports it.
+/// The outcome of the transaction that wrote a message. A search, a trace and the read of one offset report it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "snake_case")]
@@ -326,9 +326,10 @@ pub struct Version {
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(default, deny_unknown_fields)]
 pub struct MessageQuery {
-    /// Whether a message of an open or aborted transaction is returned.
+    /// A message of an open or aborted transaction is returned only with `read_uncommitted`. With `read_committed`, neither is
+    /// any other message after the start of an open transaction.
     #[cfg_attr(feature = "openapi", param(inline))]
-    pub isolation: Isolation,
+    pub isolation: Option<Isolation>,
     /// Adds the `envelope` to the message.
     pub envelope: bool,
 }

@@ -62,8 +62,6 @@ pub enum SearchScope {
     Requested,
     /// The only ones that have accepted the key.
     Key,
-    /// Those that default partitioners choose for the key. The topic also accepted it in others.
-    LikelyKey,
     /// The one that a derived message id names.
     MessageId,
 }

@@ -33,7 +33,7 @@ use super::filter::Filter;
 use super::limits::{
     FETCH_BYTES_DEFAULT, FETCH_BYTES_MAX, FETCH_MESSAGES_DEFAULT, FETCH_MESSAGES_MAX,
 };
-use super::messages::{Message, MessageReader};
+use super::messages::{Message, MessageReader, Transactions};
 use super::problem::{Problem, RetainedRange, all_rejected, item_problem};
 use super::response::HttpResponse;
 use super::share::{ReceiptOutcome, validate_lease, validate_settlement};
@@ -102,6 +102,9 @@ pub struct FetchRequest {
     pub filter: Option<Arc<Filter>>,
     /// Whether each message is returned with its envelope.
     pub has_envelopes: bool,
+    /// Whether the messages of aborted transactions are returned too, and each with the outcome of its transaction. With
+    /// `read_uncommitted`, the request must start at or after the last stable offset.
+    pub labels_transactions: bool,
 }
 
 impl FetchRequest {
@@ -122,12 +125,19 @@ impl FetchRequest {
             run_max: 1,
             filter: None,
             has_envelopes: false,
+            labels_transactions: true,
         }
     }
 
     /// Creates a reader with this request's limits.
     pub fn reader(&self) -> MessageReader {
+        let transactions = match self.isolation {
+            _ if !self.labels_transactions => Transactions::Unlabeled,
+            Isolation::ReadCommitted => Transactions::Decided,
+            Isolation::ReadUncommitted => Transactions::Undecided,
+        };
         MessageReader::new(self.messages_max, self.bytes_max)
+            .with_transactions(transactions)
             .with_filter(self.filter.clone())
             .with_envelopes(self.has_envelopes)
     }
@@ -241,6 +251,7 @@ pub fn validate_fetch(body: api::FetchRequest) -> Result<FetchRequest, Problem> 
         run_max: body.max_run_length.unwrap_or(1),
         filter: None,
         has_envelopes,
+        labels_transactions: false,
     })
 }
 

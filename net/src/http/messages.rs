@@ -275,6 +275,13 @@ impl MessageReader {
         }
     }
 
+    pub(super) fn with_transactions(self, transactions: Transactions) -> Self {
+        Self {
+            transactions,
+            ..self
+        }
+    }
+
     /// Prepares for the next fetch of a search.
     pub(super) fn scan_until(&mut self, end: Offset, transactions: Transactions) {
         self.end = Some(end);

@@ -15,7 +15,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use corelog_api::messages::PartitionError;
 use corelog_api::search::{self as api, SearchProgress, SearchScope};
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::{Isolation, KeyPartitions, OffsetQuery, Topic};
+use corelog_engine::metadata::{Isolation, OffsetQuery, Topic};
 use corelog_engine::rejection::Rejection;
 use minicbor::{Decode, Encode};
 use ring::digest::{SHA256, digest};
@@ -29,6 +29,9 @@ use super::problem::{Problem, item_problem};
 
 /// How long a search retries an offset before it skips the rest of the partition, in milliseconds. It covers a failover.
 const RETRY_MS_MAX: u64 = 20_000;
+
+/// No cursor of a search is longer, in bytes.
+const CURSOR_BYTES_MAX: usize = 1_024;
 
 /// A page as the broker encodes it.
 pub type SearchPage = api::SearchPage<Vec<Message>>;
@@ -98,6 +101,7 @@ struct Range {
 
 impl Cursor {
     fn parse(text: &str) -> Option<Self> {
+        let text = Some(text).filter(|text| text.len() <= CURSOR_BYTES_MAX)?;
         let cursor: Self = minicbor::decode(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
         let is_valid = |range: Range| {
             (range.start..range.end).contains(&range.next) && i64::try_from(range.end.get()).is_ok()
@@ -179,11 +183,6 @@ impl Search {
         self.partitions.as_ref().map_or(0, BTreeSet::len)
     }
 
-    /// Whether the filter names a key.
-    pub fn has_key(&self) -> bool {
-        self.filter.key.is_some()
-    }
-
     /// Creates the reader that collects the messages of the page.
     pub fn reader(&self) -> MessageReader {
         MessageReader::new(self.messages_max, self.bytes_max)
@@ -191,11 +190,7 @@ impl Search {
             .with_envelopes(self.has_envelopes)
     }
 
-    pub(super) fn scope(
-        &self,
-        topic: &Topic,
-        has_dead_letters: bool,
-    ) -> Result<(SearchScope, Vec<u32>), Problem> {
+    pub(super) fn scope(&self, topic: &Topic) -> Result<(SearchScope, Vec<u32>), Problem> {
         let count = topic.partition_count();
         if let Some(partitions) = &self.partitions {
             if let Some(index) = partitions.range(count..).next() {
@@ -220,15 +215,9 @@ impl Search {
             return Ok((SearchScope::MessageId, vec![id.partition.get()]));
         }
         let key = self.filter.key.as_deref();
-        Ok(match key.map(|key| topic.partitions_of_key(key)) {
-            Some(KeyPartitions::Only(partitions)) => (SearchScope::Key, Vec::from_iter(partitions)),
-            // A dead letter can keep the partition that it had in its source topic.
-            Some(KeyPartitions::Likely(partitions))
-                if !has_dead_letters && partitions.len() < count as usize =>
-            {
-                (SearchScope::LikelyKey, Vec::from_iter(partitions))
-            }
-            _ => all(),
+        Ok(match key.and_then(|key| topic.partitions_of_key(key)) {
+            Some(partitions) => (SearchScope::Key, Vec::from_iter(partitions)),
+            None => all(),
         })
     }
 }
@@ -260,14 +249,14 @@ impl<'a> Scan<'a> {
     ///
     /// # Errors
     /// 404 for a partition that does not exist, and 400 for a cursor of another topic.
-    pub fn new(search: &'a Search, topic: &Topic, has_dead_letters: bool) -> Result<Self, Problem> {
+    pub fn new(search: &'a Search, topic: &Topic) -> Result<Self, Problem> {
         let mut cursor = search.cursor;
         if *cursor.topic.get_or_insert(topic.id) != topic.id {
             return Err(Problem::invalid(
                 "the cursor is from another topic, or the topic was created again; start a new search",
             ));
         }
-        let (scope, partitions) = search.scope(topic, has_dead_letters)?;
+        let (scope, partitions) = search.scope(topic)?;
         if partitions.binary_search(&cursor.partition).is_err() {
             cursor.range = None;
         }

@@ -69,8 +69,8 @@ struct Cursor {
 
 impl Cursor {
     fn parse(text: &str) -> Option<Self> {
-        let bytes = URL_SAFE_NO_PAD.decode(text).ok()?;
-        (bytes.len() <= CURSOR_BYTES_MAX).then(|| minicbor::decode(&bytes).ok())?
+        let text = Some(text).filter(|text| text.len() <= CURSOR_BYTES_MAX.div_ceil(3) * 4)?;
+        minicbor::decode(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()
     }
 
     fn into_text(mut self) -> String {
@@ -153,8 +153,8 @@ impl TraceRequest {
     ///
     /// # Errors
     /// 404 for a partition that does not exist.
-    pub fn query(&self, topic: &Topic, has_dead_letters: bool) -> Result<TraceQuery, Problem> {
-        let (scope, partitions) = self.search.scope(topic, has_dead_letters)?;
+    pub fn query(&self, topic: &Topic) -> Result<TraceQuery, Problem> {
+        let (scope, partitions) = self.search.scope(topic)?;
         let filter = &self.search.filter;
         let derived = if scope == SearchScope::MessageId {
             filter.position

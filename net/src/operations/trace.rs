@@ -63,9 +63,28 @@ pub struct DeadLetterIndex {
     /// The number of all dead letters of each traced partition.
     #[n(4)]
     pub counts: BTreeMap<PartitionIndex, u64>,
-    /// Whether `records` has reached its limit, and so serves only the current page.
+    /// Whether `records` has reached its limit. It then covers only `range`, and the `blockers`.
     #[n(5)]
     pub is_truncated: bool,
+    /// The first message that a truncated index covers, and the first after it that it does not, unless it covers all of them.
+    #[n(6)]
+    pub range: Option<(SourcePosition, Option<SourcePosition>)>,
+}
+
+impl DeadLetterIndex {
+    /// Whether `records` has the dead letters of this message, if it belongs to the trace and the search has passed any.
+    pub fn covers(&self, message: SourcePosition) -> bool {
+        !self.is_truncated
+            || (self.range)
+                .is_some_and(|(start, end)| start <= message && end.is_none_or(|end| message < end))
+    }
+
+    /// Narrows the covered messages to those from `start` and before `end`.
+    pub fn truncate(&mut self, start: SourcePosition, end: Option<SourcePosition>) {
+        let (old_start, old_end) = self.range.unwrap_or((start, end));
+        self.is_truncated = true;
+        self.range = Some((start.max(old_start), end.into_iter().chain(old_end).min()));
+    }
 }
 
 /// One page of a trace.

@@ -391,6 +391,45 @@ fn trace_of_many_pages_searches_the_dead_letters_once() {
 }
 
 #[test]
+fn trace_of_more_dead_letters_than_a_cursor_holds_searches_them_twice() {
+    const COUNT: usize = 1_200;
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.order": "none" }));
+    let fail = |key: &str, payload: &str, count: usize| {
+        fixture.publish("t", &vec![(key, payload); count]);
+        fixture.nack("g", &fixture.lease("g", "t", count), "permanent", "invalid");
+    };
+    for _ in 0..COUNT / 50 {
+        fail("a", "x", 50);
+    }
+    const OTHER_BYTES: u64 = 200 * 25_000;
+    for _ in 0..20 {
+        fail("other", &"x".repeat(25_000), 10);
+    }
+    wait::for_state(
+        || fixture.request("GET", "/v1/topics/t.g.dlq", &Value::Null).1,
+        |topic| topic["partition_states"][0]["high_watermark"] == 1_400,
+    );
+
+    let fetched = || {
+        fixture
+            .broker()
+            .counter("corelog_fetched_bytes_total")
+            .unwrap()
+    };
+    let before = fetched();
+    let post = |body: &Value| fixture.call("POST", "/v1/topics/t/messages:trace", body);
+    let states = summarize(&collect(json!({ "message_key": "a" }), post));
+    let dead = states
+        .iter()
+        .filter(|state| state.starts_with("g dead_lettered"));
+    assert_eq!((states.len(), dead.count()), (COUNT, COUNT));
+    // The topic is read once, and each of the 24 pages reads some dead letters beyond its own.
+    let bytes = fetched() - before;
+    assert!(bytes < 8 * OTHER_BYTES, "{bytes}");
+}
+
+#[test]
 fn key_that_has_moved_waits_for_its_former_partition() {
     let fixture = Fixture::standalone();
     fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));

@@ -2,6 +2,7 @@
 
 use corelog_harness::wait;
 use corelog_steps::delivery::payloads;
+use corelog_steps::delivery::transactions::transact;
 use serde_json::{Value, json};
 
 use super::Fixture;
@@ -88,4 +89,21 @@ fn suggested_commands_unblock_the_message() {
             |output| expected.iter().all(|text| output.contains(text)),
         );
     }
+}
+
+#[test]
+fn search_marks_or_omits_aborted_messages() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({}));
+    transact(&fixture, "t", &[("a", "void")], false);
+    transact(&fixture, "t", &[("a", "real")], true);
+    let search = |flags: &str| run(&fixture, &format!("corelog search t -k a {flags}"));
+    wait::for_state(|| search("-f '%v.'"), |found| found == "real.");
+    assert_eq!(
+        search("-f '%v.' --isolation read_uncommitted"),
+        "void.real."
+    );
+    assert!(search("").starts_with("0:0 (aborted)\t"));
+    assert!(search("--json -n 1").contains(r#""transaction":"aborted""#));
+    assert!(search("-f '%v.' 2>&1").contains("omitted 1 message of aborted or open"));
 }

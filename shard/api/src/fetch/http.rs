@@ -6,6 +6,7 @@ pub mod search;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use corelog_api::messages::MessageTransaction;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex};
 use corelog_engine::metadata::{Isolation, OffsetQuery, Topic};
 use corelog_engine::partition::readers::ReaderId;
@@ -229,21 +230,36 @@ pub(crate) async fn read_one(
     offset: Offset,
     query: MessageQuery,
 ) -> ReadResult {
-    let request = FetchRequest {
-        has_envelopes: query.envelope,
-        ..FetchRequest::single_message(query.isolation.to_engine())
-    };
     let planned = plan_one(topic, id, offset);
-    let now = context.shard.now().monotonic;
-    read_from(
-        context,
-        &request,
-        Consumer::Unknown,
-        &planned,
-        &[Ok((id, offset))],
-        now,
-    )
-    .await
+    let read = async |isolation| {
+        let request = FetchRequest {
+            has_envelopes: query.envelope,
+            ..FetchRequest::single_message(isolation)
+        };
+        let now = context.shard.now().monotonic;
+        let starts = [Ok((id, offset))];
+        read_from(context, &request, Consumer::Unknown, &planned, &starts, now).await
+    };
+    let isolation = query.isolation.map(ToEngine::to_engine);
+    // Only such a fetch tells which transactions were aborted.
+    let mut result = read(Isolation::ReadCommitted).await;
+    let stable_end = result
+        .partitions
+        .first()
+        .and_then(|part| part.last_stable_offset);
+    if stable_end.is_some_and(|end| end <= offset) && isolation != Some(Isolation::ReadCommitted) {
+        // The next read waits for the memory of this one.
+        drop(result);
+        result = read(Isolation::ReadUncommitted).await;
+        for part in &mut result.partitions {
+            part.last_stable_offset = stable_end;
+        }
+    }
+    if isolation != Some(Isolation::ReadUncommitted) {
+        let is_committed = |outcome| outcome == MessageTransaction::Committed;
+        (result.messages).retain(|message| message.transaction.is_none_or(is_committed));
+    }
+    result
 }
 
 fn plan_one(topic: &str, id: PartitionId, offset: Offset) -> [PlannedFetch; 1] {

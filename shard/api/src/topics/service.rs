@@ -49,18 +49,6 @@ impl Topics<'_> {
         self.read_for(TopicAccess::Describe, name, read)
     }
 
-    /// Whether a topic is named like a default dead-letter topic, or a group of the tenant has chosen it as one.
-    pub fn receives_dead_letters(self, name: &str) -> bool {
-        let tenant = self.service.principal().tenant_id;
-        name.contains(".dlq")
-            || self.service.shard.image(|image| {
-                let mut groups = image.configured_groups(tenant);
-                groups.any(|group| {
-                    image.group_config(tenant, group).dead_letter_topic() == Some(name)
-                })
-            })
-    }
-
     /// Like [`Self::read`], for an operation that needs `access`.
     pub fn read_for<T>(
         self,

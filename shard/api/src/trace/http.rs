@@ -18,12 +18,9 @@ pub(crate) async fn trace_messages(
         .topics()
         .read_for(TopicAccess::Read, topic, |_| ())?;
     let mut request = context.parse(validate_trace).await?;
-    let has_dead_letters = service.topics().receives_dead_letters(topic);
     let query = service
         .topics()
-        .read_for(TopicAccess::Read, topic, |topic| {
-            request.query(topic, has_dead_letters)
-        })??;
+        .read_for(TopicAccess::Read, topic, |topic| request.query(topic))??;
     if query.is_first_page {
         context.reserve_entries(query.partitions.len()).await?;
     }

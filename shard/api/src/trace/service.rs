@@ -147,7 +147,7 @@ impl Tracer<'_> {
             |group: &str| service.permits(Action::Group(GroupAccess::Describe, group));
         verdicts.retain(|traced| is_permitted(&traced.group));
         let indexes = &mut self.memory.dead_letters;
-        indexes.retain(|group, index| is_permitted(group) && !index.is_truncated);
+        indexes.retain(|group, _| is_permitted(group));
         let trace = Trace {
             subjects,
             groups: verdicts,

@@ -81,13 +81,10 @@ pub(crate) async fn read_page(
     search: &Search,
 ) -> Result<Found, Problem> {
     let topics = context.service.topics();
-    let has_dead_letters = search.has_key() && topics.receives_dead_letters(topic);
     let mut page = PageReader {
         context,
         topic,
-        scan: topics.read_for(TopicAccess::Read, topic, |topic| {
-            Scan::new(search, topic, has_dead_letters)
-        })??,
+        scan: topics.read_for(TopicAccess::Read, topic, |topic| Scan::new(search, topic))??,
         reader: search.reader(),
         reservation: Reservation::new(&context.shard.pools, Pool::Responses),
         read_bytes: READ_BYTES_MIN,

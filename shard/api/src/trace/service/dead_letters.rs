@@ -1,7 +1,8 @@
 //! Finds the dead letters of the traced messages.
 //!
 //! A trace searches a group's dead-letter topic once, and notes the records of its messages in a [`DeadLetterIndex`]. Each page
-//! then searches what has been added since, and reads the records of its own messages.
+//! then searches what has been added since, and reads the records of its own messages. An index of more than [`INDEXED_MAX`]
+//! messages keeps the next ones, and the search is repeated once the pages have passed them.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +29,11 @@ const DEAD_LETTERS_MAX: usize = 4;
 
 /// Maximum number of messages in an index, apart from those that the current page needs.
 const INDEXED_MAX: usize = 1_024;
+
+const FIRST_POSITION: SourcePosition = SourcePosition {
+    partition: PartitionIndex(0),
+    offset: Offset::ZERO,
+};
 
 /// Maximum number of pages in one scan of a dead-letter topic.
 const DEAD_LETTER_PAGES_MAX: usize = 16;
@@ -100,11 +106,18 @@ impl Tracer<'_> {
         let index = self.memory.dead_letters.entry(group.name.clone());
         let index = index.or_default();
         let is_known = |blocker: &SourcePosition| {
-            index.blockers.contains(blocker) || index.records.contains_key(blocker)
+            index.blockers.contains(blocker)
+                || (index.covers(*blocker) && index.records.contains_key(blocker))
         };
         // The search so far may have passed a record that this page needs.
-        if index.is_truncated || !blockers.iter().all(is_known) {
-            *index = DeadLetterIndex::default();
+        let is_covered = subjects
+            .iter()
+            .all(|subject| index.covers(subject.position));
+        if !is_covered || !blockers.iter().all(is_known) {
+            let was_truncated = std::mem::take(index).is_truncated;
+            if let Some(first) = subjects.first().filter(|_| was_truncated) {
+                index.truncate(first.position, None);
+            }
         }
         index.blockers.extend(&blockers);
         let own = subjects.iter().map(|subject| subject.position);
@@ -180,6 +193,8 @@ impl Tracer<'_> {
             index = DeadLetterIndex {
                 topic: scope.topic,
                 blockers: index.blockers,
+                is_truncated: index.is_truncated,
+                range: index.range,
                 ..DeadLetterIndex::default()
             };
         }
@@ -230,7 +245,7 @@ impl Tracer<'_> {
                 {
                     waiting.insert(source);
                 }
-                add_record(&mut index, &entry, required.contains(&source));
+                add_record(&mut index, &entry, &required);
             }
         };
         let rest = self.scan(&scope, &is_wanted, add_page).await;
@@ -317,12 +332,15 @@ impl Tracer<'_> {
     }
 }
 
-fn add_record(index: &mut DeadLetterIndex, entry: &DeadLetterEntry, is_required: bool) {
-    if index.records.len() >= INDEXED_MAX && !is_required {
-        index.is_truncated = true;
+fn add_record(
+    index: &mut DeadLetterIndex,
+    entry: &DeadLetterEntry,
+    required: &BTreeSet<SourcePosition>,
+) {
+    let source = position_of(&entry.dead_letter);
+    if !index.covers(source) && !required.contains(&source) {
         return;
     }
-    let source = position_of(&entry.dead_letter);
     let own = index.records.entry(source).or_default();
     own.push(PagePosition {
         partition: entry.stored_in,
@@ -330,6 +348,15 @@ fn add_record(index: &mut DeadLetterIndex, entry: &DeadLetterEntry, is_required:
     });
     if own.len() > DEAD_LETTERS_MAX {
         own.remove(0);
+    }
+    if index.records.len() > INDEXED_MAX
+        && let Some(&last) = index
+            .records
+            .keys()
+            .rfind(|source| !required.contains(source))
+    {
+        index.records.remove(&last);
+        index.truncate(FIRST_POSITION, Some(last));
     }
 }
 
