@@ -41,6 +41,15 @@ pub const CONTACT_TIMEOUT_MS: u64 = 3_000;
 /// Maximum hazards of one broker.
 pub const HAZARDS_MAX: usize = 8;
 
+/// Maximum alerts of one broker.
+pub const ALERTS_MAX: usize = 64;
+
+/// Maximum corrupt replicas that one broker names.
+pub const CORRUPT_PARTITIONS_MAX: usize = 1_000;
+
+/// Maximum length of the name and of the subject of an alert, in bytes.
+const ALERT_BYTES_MAX: usize = 500;
+
 /// Maximum partitions that a [`WaitingReplicas`] names.
 pub const WAITING_PARTITIONS_MAX: usize = 10;
 
@@ -143,6 +152,27 @@ pub struct DriveHealth {
     pub incoming_bytes: u64,
 }
 
+/// An alert that fires on the metrics of a broker.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Alert {
+    /// Its name in `docs/monitoring/alerts.yaml`.
+    #[cbor(n(0), decode_with = "bounded::<ALERT_BYTES_MAX, _, _>")]
+    pub name: String,
+    /// What it concerns, such as a drive. Empty for the broker as a whole.
+    #[cbor(n(1), decode_with = "bounded::<ALERT_BYTES_MAX, _, _>")]
+    pub subject: String,
+}
+
+impl Alert {
+    /// Truncates a long subject.
+    pub fn new(name: &'static str, subject: &str) -> Self {
+        Self {
+            name: name.into(),
+            subject: subject[..subject.floor_char_boundary(ALERT_BYTES_MAX)].into(),
+        }
+    }
+}
+
 /// The state that a broker, or one of its cores, reports about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct BrokerHealth {
@@ -182,6 +212,12 @@ pub struct BrokerHealth {
     /// Empty unless the broker is the controller.
     #[n(11)]
     pub placement: PlacementReport,
+    /// The partitions whose replica on this broker has a corrupt batch that is not repaired.
+    #[cbor(n(12), skip_if = "Vec::is_empty")]
+    pub corrupt: Vec<PartitionId>,
+    /// The alerts that fire on the broker's metrics.
+    #[cbor(n(13), skip_if = "Vec::is_empty")]
+    pub alerts: Vec<Alert>,
 }
 
 impl BrokerHealth {
@@ -214,6 +250,8 @@ impl BrokerHealth {
             drives: self.drives.clone(),
             followers_behind: self.followers_behind.clone(),
             placement: self.placement.clone(),
+            corrupt: self.corrupt.clone(),
+            alerts: self.alerts.clone(),
             ..*self
         }
     }
@@ -346,6 +384,8 @@ impl HealthTracker {
             }
             Observation::Health(mut health) => {
                 health.drives.truncate(DRIVES_MAX);
+                health.corrupt.truncate(CORRUPT_PARTITIONS_MAX);
+                health.alerts.truncate(ALERTS_MAX);
                 // Vitals, free space and a skew change with most responses, and can wait for the next periodic view.
                 member.health.vitals.clone_from(&health.vitals);
                 member.health.drives.clone_from(&health.drives);
@@ -404,6 +444,11 @@ impl HealthTracker {
             view.disk_levels.insert(id, health.disk_level);
             view.behind.extend(&health.followers_behind);
             view.clocks.insert(id, health.clock);
+            for partition in &health.corrupt {
+                view.corrupt.entry(*partition).or_default().push(id);
+            }
+            view.alerts
+                .extend(health.alerts.iter().map(|alert| (id, alert.clone())));
             let mut drives = health.drives.clone();
             if view.unreachable.contains(&id) {
                 // The last state may explain the outage, but the figures cannot be refreshed.
@@ -498,6 +543,10 @@ pub struct ClusterView {
     pub differing_settings: Vec<(BrokerId, String)>,
     /// The [`BrokerHealth::followers_behind`] of all brokers.
     pub behind: BTreeSet<BrokerId>,
+    /// The brokers that have a corrupt replica of each partition.
+    pub corrupt: BTreeMap<PartitionId, Vec<BrokerId>>,
+    /// The [`BrokerHealth::alerts`] of all brokers.
+    pub alerts: Vec<(BrokerId, Alert)>,
     /// The report of the controller.
     pub placement: PlacementReport,
     /// The number of voters that respond, including this broker if it is one.

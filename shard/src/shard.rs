@@ -19,7 +19,7 @@ use corelog_engine::disk::DiskLevel;
 use corelog_engine::effect::{Effect, Effects, Event};
 use corelog_engine::failover::FailoverTracker;
 use corelog_engine::fairness::Share;
-use corelog_engine::health::ClusterView;
+use corelog_engine::health::{Alert, ClusterView};
 use corelog_engine::ids::{BrokerId, CoreIndex, PartitionId};
 use corelog_engine::intake::Intake;
 use corelog_engine::lag::LagHistory;
@@ -148,6 +148,8 @@ pub struct Shard {
     links: Links,
     forwarder: Rc<Forwarder>,
     lag_history: RefCell<LagHistory>,
+    /// The alerts that fire on this broker. Only the first core evaluates them.
+    pub alerts: RefCell<Vec<Alert>>,
     /// The broker's audit log.
     pub audit: AuditLog,
     /// The failovers that are in progress.
@@ -207,6 +209,7 @@ impl Shard {
             latencies: RefCell::default(),
             spare_effects: RefCell::default(),
             barriers: RefCell::default(),
+            alerts: RefCell::default(),
             lag_history: RefCell::default(),
             cluster_view: RefCell::default(),
             connections: [Cell::new(0), Cell::new(0)],
@@ -580,7 +583,9 @@ impl Shard {
                 let mut usage = self.context.state.borrow().tenant_amounts();
                 self.quotas.collect(&mut usage);
                 let state = self.context.state.borrow();
-                let _ = reply.send((state.health(), usage, state.load(), self.drive_use(&state)));
+                let mut health = state.health();
+                health.alerts.clone_from(&self.alerts.borrow());
+                let _ = reply.send((health, usage, state.load(), self.drive_use(&state)));
             }
             ToCore::DriveCommand(drive, command, reply) => {
                 let shard = Rc::clone(self);

@@ -7,6 +7,7 @@
 #[path = "../../client/tests/runtimes/mod.rs"]
 mod runtimes;
 
+mod alerts;
 mod clock;
 mod cutover_producers;
 mod cluster_config;
@@ -23,6 +24,7 @@ mod native_client;
 mod partitions;
 mod payloads;
 mod placement;
+mod repeated_batches;
 mod resource_limits;
 mod restore;
 mod search;

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, Codec, KeyHash};
+use corelog_batch::{BatchBuilder, BatchHeader, BatchOptions, Codec};
 use corelog_harness::wait;
 use corelog_steps::delivery::dead_letters::Group;
 use corelog_steps::delivery::payloads;

@@ -60,6 +60,7 @@ mod watches;
 mod tests;
 
 use alloc::collections::BTreeSet;
+use alloc::vec::Vec;
 
 use crate::admission::ByteBudget;
 use crate::context::{Environment, Resources};
@@ -371,8 +372,15 @@ impl CoreState {
         } else {
             degraded.extend(partitions.iter().filter_map(degradation));
         }
+        let mut corrupt = Vec::new();
+        // A corrupt replica may be idle, and only a core on which a read has failed visits those.
+        if self.counters().store.scrub_errors > 0 {
+            let replicas = partitions.iter().filter(|replica| replica.is_corrupt());
+            corrupt.extend(replicas.map(Replica::partition));
+        }
         BrokerHealth {
             disk_level: self.env.disk_level(),
+            corrupt,
             degraded,
             followers_behind: partitions
                 .active()

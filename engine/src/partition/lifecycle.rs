@@ -33,26 +33,19 @@ impl Replica {
             LogProgress::Found(read, result) => {
                 self.store.notify(PartitionEvent::Found(read, result), cx)
             }
-            // A repair needs another replica.
-            LogProgress::CorruptSegment(segment) if !self.is_unreplicated() => {
-                if self.store.log.is_compacted() {
-                    self.start_segment_repair(segment, cx);
-                } else if !self.is_repairing() {
-                    let disk = cx.disk(self.store.partition);
-                    self.store.log.start_repair(segment, disk);
-                }
-            }
+            LogProgress::CorruptSegment(base) => self.on_corrupt_segment(base, cx),
             LogProgress::RewriteAdvanced => self.store.notify(PartitionEvent::RewriteAdvanced, cx),
             LogProgress::Rewritten(end) => {
                 // The cache would otherwise keep serving the batches that the rewrite has replaced.
                 self.store.evict_tail(end, cx.memory);
                 self.store.notify(PartitionEvent::Rewritten, cx);
             }
-            LogProgress::Repaired(_) => self.store.notify(PartitionEvent::Repaired, cx),
+            LogProgress::Repaired(base) => self.on_segment_repaired(base, cx),
             // Other replicas may still commit the pending records.
             LogProgress::Stopped => self.reject_pending(Rejection::NotLeader, cx),
             LogProgress::Initialized => self.reporter.propose_log_initialized(&self.store, cx),
             LogProgress::Truncated(end) => {
+                self.repair.corrupt.clear();
                 self.compaction.truncate(end);
                 // `end` is below the requested offset if that was inside a batch.
                 if self.store.log.end() == end {
@@ -65,6 +58,7 @@ impl Replica {
                 self.store.checkpoint_if_due(cx);
             }
             LogProgress::Reset(start) => {
+                self.repair.corrupt.clear();
                 self.store.on_reset(start);
                 self.compaction.truncate(start);
                 if let Some(follower) = self.role.follower_mut() {
@@ -85,7 +79,6 @@ impl Replica {
                 }
             }
             LogProgress::DurableEnd(_)
-            | LogProgress::CorruptSegment(_)
             | LogProgress::RepairNeeded(_)
             | LogProgress::Promised(_)
             | LogProgress::StateDurable(_)

@@ -8,13 +8,15 @@
 //! Until then, reads of the batch fail with a retriable error. The replica keeps its vote and its
 //! leadership. A compacted log rewrites the segment instead (`compaction/repair.rs`).
 
+use alloc::collections::BTreeSet;
+
 use bytes::Bytes;
 
-use super::Replica;
 use super::compaction::send_copy;
 use super::peer_reads::{PeerRead, PeerReads};
 use super::protocol::PeerBody;
 use super::store::Store;
+use super::{PartitionEvent, Replica};
 use crate::context::Context;
 use crate::ids::{LogId, Offset};
 use crate::log::{BatchChunks, ReadStatus};
@@ -36,6 +38,8 @@ struct RepairRequest {
 pub(super) struct Repair {
     /// The last request.
     request: Option<RepairRequest>,
+    /// The base offsets of the segments in which a read has found corruption that is not repaired.
+    pub corrupt: BTreeSet<Offset>,
 }
 
 impl Repair {
@@ -45,6 +49,37 @@ impl Repair {
 }
 
 impl Replica {
+    /// Whether the replica is known to have a batch that it cannot read.
+    pub(crate) fn is_corrupt(&self) -> bool {
+        let mut segments = self.repair.corrupt.iter();
+        segments.any(|base| self.log().starts_segment(*base))
+    }
+
+    /// Notes a corrupt segment, and starts to repair it unless another repair is in progress.
+    pub(super) fn on_corrupt_segment(&mut self, base: Offset, cx: &mut Context) {
+        let log = &self.store.log;
+        self.repair.corrupt.retain(|base| log.starts_segment(*base));
+        self.repair.corrupt.insert(base);
+        if self.is_unreplicated() {
+            // A repair needs another replica.
+        } else if self.store.log.is_compacted() {
+            self.start_segment_repair(base, cx);
+        } else if !self.is_repairing() {
+            let disk = cx.disk(self.store.partition);
+            self.store.log.start_repair(base, disk);
+        }
+    }
+
+    /// Continues with a segment that was found corrupt during the repair of the one at `base`.
+    pub(super) fn on_segment_repaired(&mut self, base: Offset, cx: &mut Context) {
+        self.repair.corrupt.remove(&base);
+        self.store.notify(PartitionEvent::Repaired, cx);
+        let mut segments = self.repair.corrupt.iter().copied();
+        if let Some(next) = segments.find(|base| self.log().starts_segment(*base)) {
+            self.on_corrupt_segment(next, cx);
+        }
+    }
+
     /// Requests a corrupt, committed batch from the next peer, if an attempt is due.
     pub(super) fn request_repair(&mut self, cx: &mut Context) {
         let store = &mut self.store;

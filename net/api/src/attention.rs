@@ -40,6 +40,8 @@ pub struct AttentionItem {
 pub enum AttentionKind {
     /// One of the problems of the cluster's health.
     Health,
+    /// An alert on the metrics of a broker. The problem ends with its name, under which the runbooks describe it.
+    Alert,
     /// The topic has deleted messages that a group had not finished.
     Loss,
     /// Retention will soon delete messages that a group has not finished.

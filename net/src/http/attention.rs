@@ -3,7 +3,6 @@
 //! Invariant: a finding has names and counts, but no keys, payloads or errors of messages. Operators receive those of all tenants.
 
 use corelog_api::attention::{AttentionItem, AttentionKind, AttentionList, AttentionSeverity};
-use corelog_api::cluster::HealthStatus;
 use corelog_engine::quota::TenantUsage;
 use corelog_engine::share::Stall;
 use corelog_engine::shell::ShellCommand;
@@ -210,15 +209,21 @@ pub struct Findings(Vec<AttentionItem>);
 impl Findings {
     /// Adds the problems of the cluster.
     pub fn check_health(&mut self, health: ClusterHealth) {
-        for (status, (problem, remedy)) in health.into_problems() {
-            let severity = match status {
-                HealthStatus::Unavailable => AttentionSeverity::Critical,
-                HealthStatus::Degraded => AttentionSeverity::Warning,
-                HealthStatus::Healthy => AttentionSeverity::Info,
-            };
+        for (severity, (problem, remedy)) in health.into_problems() {
             self.0
                 .push(finding(AttentionKind::Health, severity, problem, &remedy));
         }
+    }
+
+    /// Adds an alert on the metrics of a broker.
+    pub fn add_alert(&mut self, is_page: bool, problem: String, remedy: &str) {
+        let severity = if is_page {
+            AttentionSeverity::Critical
+        } else {
+            AttentionSeverity::Warning
+        };
+        self.0
+            .push(finding(AttentionKind::Alert, severity, problem, remedy));
     }
 
     /// Adds what keeps a group from finishing the messages of a topic.

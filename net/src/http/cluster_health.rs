@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use corelog_api::attention::AttentionSeverity;
 use corelog_api::cluster::{self as api, HealthStatus, SurvivedFailure};
 use corelog_engine::cluster_clock::{ClockStatus, STEP_HOLD_MS};
 use corelog_engine::controller::{ReplicaLimits, missing_replicas};
@@ -148,8 +149,8 @@ impl Affected {
 pub struct ClusterHealth {
     status: HealthStatus,
     body: api::ClusterHealth,
-    /// The status that each of the body's problems causes.
-    statuses: Vec<HealthStatus>,
+    /// The severity of each of the body's problems.
+    severities: Vec<AttentionSeverity>,
 }
 
 impl ClusterHealth {
@@ -166,7 +167,7 @@ impl ClusterHealth {
         Self {
             status: HealthStatus::Healthy,
             body,
-            statuses: Vec::new(),
+            severities: Vec::new(),
         }
     }
 
@@ -201,6 +202,7 @@ impl ClusterHealth {
         health.check_drives(view);
         health.check_vitals(view);
         health.check_partitions(image, view);
+        health.check_corruption(image, view);
         health.check_placement(image, view);
         health.check_topics(image);
         health.check_replicas_per_core(image);
@@ -209,8 +211,23 @@ impl ClusterHealth {
     }
 
     fn add(&mut self, status: HealthStatus, problem: String, remedy: impl Into<String>) {
+        let severity = match status {
+            HealthStatus::Unavailable => AttentionSeverity::Critical,
+            HealthStatus::Degraded => AttentionSeverity::Warning,
+            HealthStatus::Healthy => AttentionSeverity::Info,
+        };
+        self.add_as(status, severity, problem, remedy);
+    }
+
+    fn add_as(
+        &mut self,
+        status: HealthStatus,
+        severity: AttentionSeverity,
+        problem: String,
+        remedy: impl Into<String>,
+    ) {
         self.status = self.status.max(status);
-        self.statuses.push(status);
+        self.severities.push(severity);
         self.body.problems.push(problem);
         self.body.remedies.push(remedy.into());
     }
@@ -452,6 +469,41 @@ impl ClusterHealth {
         }
     }
 
+    /// A corrupt partition accepts publishes, and serves its other batches.
+    fn check_corruption(&mut self, image: &Image, view: &ClusterView) {
+        let (mut only, mut replicated) = (Affected::default(), Affected::default());
+        for (&id, brokers) in &view.corrupt {
+            match image
+                .partition(id)
+                .map(|partition| partition.replicas.len())
+            {
+                Some(1) => only.add(id, brokers.iter().copied()),
+                Some(_) => replicated.add(id, brokers.iter().copied()),
+                None => {}
+            }
+        }
+        for (affected, state, severity, remedy) in [
+            (
+                only,
+                "with corrupt records that cannot be read, and no other replica",
+                AttentionSeverity::Critical,
+                "the broker's log names the file; restore it from a backup, or give up its records with `corelog topic delete-records`; then replace the disk",
+            ),
+            (
+                replicated,
+                "with a corrupt replica that is not repaired yet",
+                AttentionSeverity::Warning,
+                "start the brokers of the other replicas, from which it is repaired when it is next read; then replace the disk",
+            ),
+        ] {
+            if affected.partitions.count > 0 {
+                let total = image.partitions().count() as u64;
+                let problem = affected.describe(image, total, state);
+                self.add_as(HealthStatus::Degraded, severity, problem, remedy);
+            }
+        }
+    }
+
     fn check_placement(&mut self, image: &Image, view: &ClusterView) {
         for waiting in &view.placement.waiting {
             let sample = PartitionSample {
@@ -513,10 +565,12 @@ impl ClusterHealth {
         self.degrade(problem, remedy);
     }
 
-    /// Each problem with the status that it causes, and with its remedy.
-    pub(super) fn into_problems(self) -> impl Iterator<Item = (HealthStatus, (String, String))> {
+    /// Each problem with its severity and its remedy.
+    pub(super) fn into_problems(
+        self,
+    ) -> impl Iterator<Item = (AttentionSeverity, (String, String))> {
         let texts = self.body.problems.into_iter().zip(self.body.remedies);
-        self.statuses.into_iter().zip(texts)
+        self.severities.into_iter().zip(texts)
     }
 
     /// 200 if the cluster is healthy or degraded, 503 if it is unavailable.

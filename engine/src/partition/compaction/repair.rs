@@ -184,6 +184,8 @@ impl Replica {
                     ));
                 }
                 self.segment_repair = None;
+                // A rewrite changes the segments. The next read reports one that is still corrupt.
+                self.repair.corrupt.clear();
                 self.compaction.end_backoff();
                 self.store.notify(PartitionEvent::Repaired, cx);
             }

@@ -29,6 +29,7 @@ pub(crate) async fn list_findings(context: &RequestContext) -> Result<HttpRespon
             .cluster()
             .describe(|image| ClusterHealth::evaluate(broker, image, &view))?;
         findings.check_health(health);
+        super::alerts::add_findings(&view, &mut findings);
     }
     check_groups(service, &mut findings).await;
     check_quotas(service, &mut findings).await?;

@@ -1,5 +1,6 @@
 //! Encodes counters, gauges and histograms, one metric family at a time.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 use corelog_net::operations::performance::Histogram;
@@ -18,9 +19,15 @@ const LATENCY_BOUNDS_US: [u64; 25] = [
 /// Label names and values.
 pub(super) type Labels = Vec<(&'static str, String)>;
 
+/// The series of each metric, under its name in a scrape.
+pub(super) type Samples = BTreeMap<String, Vec<(Labels, f64)>>;
+
 /// Writes metric families sequentially.
-pub(super) struct Exposition<'e> {
-    pub(super) encoder: DescriptorEncoder<'e>,
+pub(super) enum Exposition<'e> {
+    /// For a scrape.
+    Text(DescriptorEncoder<'e>),
+    /// For the broker's own alerts.
+    Samples(&'e mut Samples),
 }
 
 impl Exposition<'_> {
@@ -31,13 +38,10 @@ impl Exposition<'_> {
         help: &str,
         values: impl IntoIterator<Item = (Labels, u64)>,
     ) -> fmt::Result {
-        let mut metric = self
-            .encoder
-            .encode_descriptor(name, help, None, MetricType::Counter)?;
-        for (labels, value) in values {
-            ConstCounter::new(value).encode(metric.encode_family(&labels)?)?;
-        }
-        Ok(())
+        let values = values.into_iter();
+        let samples =
+            values.map(|(labels, value)| (labels, value as f64, ConstCounter::new(value)));
+        self.family(name, help, MetricType::Counter, samples)
     }
 
     /// Writes a gauge with one value per label set.
@@ -47,14 +51,11 @@ impl Exposition<'_> {
         help: &str,
         values: impl IntoIterator<Item = (Labels, u64)>,
     ) -> fmt::Result {
-        let mut metric = self
-            .encoder
-            .encode_descriptor(name, help, None, MetricType::Gauge)?;
-        for (labels, value) in values {
+        let samples = values.into_iter().map(|(labels, value)| {
             let value = i64::try_from(value).unwrap_or(i64::MAX);
-            ConstGauge::new(value).encode(metric.encode_family(&labels)?)?;
-        }
-        Ok(())
+            (labels, value as f64, ConstGauge::new(value))
+        });
+        self.family(name, help, MetricType::Gauge, samples)
     }
 
     /// Like [`Self::gauges`], for values in thousandths of the metric's unit.
@@ -64,13 +65,37 @@ impl Exposition<'_> {
         help: &str,
         values: impl IntoIterator<Item = (Labels, impl Into<i64>)>,
     ) -> fmt::Result {
-        let mut metric = self
-            .encoder
-            .encode_descriptor(name, help, None, MetricType::Gauge)?;
-        for (labels, value) in values {
-            ConstGauge::new(value.into() as f64 / 1e3).encode(metric.encode_family(&labels)?)?;
+        let samples = values.into_iter().map(|(labels, value)| {
+            let value = value.into() as f64 / 1e3;
+            (labels, value, ConstGauge::new(value))
+        });
+        self.family(name, help, MetricType::Gauge, samples)
+    }
+
+    fn family(
+        &mut self,
+        name: &str,
+        help: &str,
+        kind: MetricType,
+        mut series: impl Iterator<Item = (Labels, f64, impl EncodeMetric)>,
+    ) -> fmt::Result {
+        match self {
+            Self::Text(encoder) => {
+                let mut metric = encoder.encode_descriptor(name, help, None, kind)?;
+                series
+                    .try_for_each(|(labels, _, value)| value.encode(metric.encode_family(&labels)?))
+            }
+            Self::Samples(samples) => {
+                let suffix = if matches!(kind, MetricType::Counter) {
+                    "_total"
+                } else {
+                    ""
+                };
+                let values = series.map(|(labels, value, _)| (labels, value));
+                samples.insert(format!("{name}{suffix}"), values.collect());
+                Ok(())
+            }
         }
-        Ok(())
     }
 
     /// Writes a latency histogram, in seconds, per label set.
@@ -80,28 +105,41 @@ impl Exposition<'_> {
         help: &str,
         values: impl IntoIterator<Item = (Labels, &'h Histogram)>,
     ) -> fmt::Result {
-        let mut metric = self
-            .encoder
-            .encode_descriptor(name, help, None, MetricType::Histogram)?;
-        let bounds = LATENCY_BOUNDS_US.map(seconds);
-        let bounds = || bounds.into_iter().chain([f64::INFINITY]);
-        for (labels, histogram) in values {
-            let mut counts = [0; LATENCY_BOUNDS_US.len() + 1];
-            for (value_us, count) in &histogram.buckets {
-                counts[LATENCY_BOUNDS_US.partition_point(|bound_us| bound_us < value_us)] += count;
+        match self {
+            Self::Text(encoder) => {
+                let mut metric =
+                    encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
+                for (labels, histogram) in values {
+                    let (sum, buckets) = (seconds(histogram.sum_us), buckets(histogram));
+                    metric
+                        .encode_family(&labels)?
+                        .encode_histogram::<NoLabelSet>(sum, histogram.count(), &buckets, None)?;
+                }
             }
-            let buckets: Vec<(f64, u64)> = bounds().zip(counts).collect();
-            metric
-                .encode_family(&labels)?
-                .encode_histogram::<NoLabelSet>(
-                    seconds(histogram.sum_us),
-                    histogram.count(),
-                    &buckets,
-                    None,
-                )?;
+            Self::Samples(samples) => {
+                let series = samples.entry(format!("{name}_bucket")).or_default();
+                for (labels, histogram) in values {
+                    let mut total = 0;
+                    for (bound, count) in buckets(histogram) {
+                        total += count;
+                        let le = ("le", bound.to_string());
+                        series.push((labels.iter().cloned().chain([le]).collect(), total as f64));
+                    }
+                }
+            }
         }
         Ok(())
     }
+}
+
+/// Each exported bound in seconds, with the number of samples between it and the previous one.
+fn buckets(histogram: &Histogram) -> Vec<(f64, u64)> {
+    let mut counts = [0; LATENCY_BOUNDS_US.len() + 1];
+    for (value_us, count) in &histogram.buckets {
+        counts[LATENCY_BOUNDS_US.partition_point(|bound_us| bound_us < value_us)] += count;
+    }
+    let bounds = LATENCY_BOUNDS_US.into_iter().map(seconds);
+    bounds.chain([f64::INFINITY]).zip(counts).collect()
 }
 
 fn seconds(us: u64) -> f64 {

@@ -8,6 +8,7 @@
 //!    a label with an open set of values, such as an error code.
 //! 4. A sum over the cores is omitted unless all have responded. Prometheus would take a smaller sum for a reset.
 
+pub mod alerts;
 pub mod attention;
 mod authentication;
 mod compaction;
@@ -44,11 +45,13 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::registry::Registry;
 
 use self::exposition::{Exposition, Labels};
+use self::group_lags::group_lags;
 use self::health::HealthMetrics;
 use self::latency::LatencyMetrics;
 use self::tenant_series::TenantSeries;
 use crate::http::context::{RequestContext, UNPAGED_BYTES_MAX, offload_if_large};
 use crate::mesh::CoreReport;
+use crate::service::Service;
 use crate::tls::files::FileStatus;
 
 /// The output of one entry, such as a partition.
@@ -81,7 +84,8 @@ struct Snapshot {
 pub(crate) async fn metrics(context: &RequestContext) -> Result<HttpResponse, Problem> {
     let service = &context.service;
     let text = if service.sees_all_tenants() {
-        let snapshot = Snapshot::collect(context).await?;
+        let mut snapshot = Snapshot::collect(service).await?;
+        snapshot.tenants.group_lags = group_lags(service, &snapshot.cores).await;
         let bytes = (snapshot.latency.entries() + snapshot.tenants.entries()) * ENTRY_OUTPUT_BYTES;
         offload_if_large(service, bytes, move || encode_snapshot(snapshot)).await
     } else {
@@ -108,9 +112,9 @@ fn explain_denial(error: DetailedRejection) -> Problem {
 }
 
 impl Snapshot {
-    async fn collect(context: &RequestContext) -> Result<Self, Problem> {
-        let shard = &context.shard;
-        let service = &context.service;
+    /// Everything but the series of the groups, for which other brokers must be asked.
+    async fn collect(service: &Service) -> Result<Self, Rejection> {
+        let shard = &service.shard;
         let cores = service.cluster().core_reports().await;
         let health = HealthMetrics::collect(shard, service).await?;
         let (recoveries, partition_sums) = service.cluster().describe(|image| {
@@ -126,7 +130,7 @@ impl Snapshot {
             latency,
             partition_sums,
             health,
-            tenants: TenantSeries::of_all(service, &cores, of_tenants).await?,
+            tenants: TenantSeries::of_all(service, &cores, of_tenants)?,
             resident_bytes: blocking(resident_bytes).await,
             // The monotonic clock starts with the process.
             uptime_seconds: shard.now().monotonic.0 / 1_000_000,
@@ -256,14 +260,14 @@ fn parts() -> impl Iterator<Item = &'static Part> {
 
 impl Collector for Snapshot {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut out = Exposition { encoder };
+        let mut out = Exposition::Text(encoder);
         parts().try_for_each(|part| part.encode(self, &mut out))
     }
 }
 
 impl Collector for TenantSeries {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut out = Exposition { encoder };
+        let mut out = Exposition::Text(encoder);
         parts().try_for_each(|part| match part {
             Part::Broker(_) => Ok(()),
             Part::Tenant(encode) => encode(self, &mut out),

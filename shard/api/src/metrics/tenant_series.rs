@@ -30,8 +30,8 @@ pub(super) struct TenantSeries {
 }
 
 impl TenantSeries {
-    /// The series of all tenants, for an operator or a monitor.
-    pub async fn of_all(
+    /// The series of all tenants, for an operator or a monitor. Those of the groups are empty.
+    pub fn of_all(
         service: &Service,
         cores: &[(CoreIndex, CoreReport)],
         latencies: TenantLatencies,
@@ -42,7 +42,7 @@ impl TenantSeries {
                 collect_log_metrics(cores, |id| image.topic(id)),
             )
         })?;
-        Ok(Self::complete(service, cores, usage, latencies, logs).await)
+        Ok(Self::without_groups(service, cores, usage, latencies, logs))
     }
 
     /// The series of the principal's tenant.
@@ -63,13 +63,14 @@ impl TenantSeries {
         let catalog = service.catalog_of(TopicAccess::Describe, topics).await;
         let logs = catalog
             .read(|catalog| collect_log_metrics(&cores, |id| catalog.unaudited().topic(id).ok()));
-        let series = Self::complete(service, &cores, usage, latencies, logs).await;
+        let mut series = Self::without_groups(service, &cores, usage, latencies, logs);
+        series.group_lags = group_lags(service, &cores).await;
         // After a revocation, the topics and groups would be missing without an error.
         service.require_session()?;
         Ok(series)
     }
 
-    async fn complete(
+    fn without_groups(
         service: &Service,
         cores: &[(CoreIndex, CoreReport)],
         usage: TenantMetrics,
@@ -86,7 +87,7 @@ impl TenantSeries {
             scheduling,
             latencies,
             logs,
-            group_lags: group_lags(service, cores).await,
+            group_lags: GroupLags::default(),
         }
     }
 

@@ -42,7 +42,7 @@ fn latency() -> (LatencyMetrics, TenantLatencies) {
     (LatencyMetrics { cores }, of_tenants)
 }
 
-fn snapshot() -> Snapshot {
+pub(super) fn snapshot() -> Snapshot {
     let partition = PartitionId {
         topic: TopicId([1; 16]),
         partition: PartitionIndex(0),
@@ -378,7 +378,7 @@ struct Section(&'static [Part]);
 impl Collector for Section {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let snapshot = snapshot();
-        let mut out = Exposition { encoder };
+        let mut out = Exposition::Text(encoder);
         self.0
             .iter()
             .try_for_each(|part| part.encode(&snapshot, &mut out))

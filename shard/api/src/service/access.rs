@@ -167,8 +167,9 @@ impl Service {
 
     pub(super) fn with_authorizer<T>(&self, read: impl FnOnce(Authorizer<'_>, &Image) -> T) -> T {
         let policy = AccessPolicy {
-            trusts_anonymous: !self.shard.settings().startup.requires_authentication()
-                && self.grant.is_none(),
+            trusts_anonymous: self.is_broker
+                || (!self.shard.settings().startup.requires_authentication()
+                    && self.grant.is_none()),
             is_stale: self.shard.has_stale_credentials(),
         };
         self.shard.image(|image| {

@@ -62,6 +62,8 @@ pub struct Service {
     pub(crate) fence: Option<Rc<MirrorFence>>,
     /// The id and the name of another tenant whose topics and groups are administered.
     viewed: Option<Rc<(TenantId, String)>>,
+    /// Whether the broker itself is the client.
+    is_broker: bool,
     memos: Rc<Memos>,
 }
 
@@ -84,7 +86,16 @@ impl Service {
             grant: None,
             fence: None,
             viewed: None,
+            is_broker: false,
             memos: Rc::default(),
+        }
+    }
+
+    /// The service with which the broker reads its own state. It has an operator's rights, so no request may be served with it.
+    pub(crate) fn for_broker(shard: &Rc<Shard>) -> Self {
+        Self {
+            is_broker: true,
+            ..Self::new(shard, Principal::anonymous(), Routing::Broker)
         }
     }
 

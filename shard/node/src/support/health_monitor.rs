@@ -8,8 +8,8 @@ use std::time::Duration;
 use corelog_control::Control;
 use corelog_engine::cluster_clock::ClusterClock;
 use corelog_engine::health::{
-    BrokerHealth, CONTACT_TIMEOUT_MS, ClusterView, ElectionWatch, HAZARDS_MAX, HealthTracker,
-    Observation, PlacementReport,
+    BrokerHealth, CONTACT_TIMEOUT_MS, CORRUPT_PARTITIONS_MAX, ClusterView, ElectionWatch,
+    HAZARDS_MAX, HealthTracker, Observation, PlacementReport,
 };
 use corelog_engine::ids::{BrokerId, CoreIndex};
 use corelog_engine::load::{
@@ -228,11 +228,14 @@ impl HealthMonitor {
                         self.quotas.state().on_core_usage(index, &usage);
                         health.disk_level = health.disk_level.max(report.disk_level);
                         health.degraded.extend(report.degraded);
+                        health.corrupt.extend(report.corrupt);
+                        health.alerts.extend(report.alerts);
                         health.followers_behind.extend(report.followers_behind);
                     }
                     Ok(None) | Err(_) => health.has_stalled_core = true,
                 }
             }
+            health.corrupt.truncate(CORRUPT_PARTITIONS_MAX);
             self.space.record_use(&drive_uses, &self.quotas);
             self.quotas.tick(&control, broker, &cores);
             health.drives = self.space.describe();
