@@ -3,6 +3,7 @@
 use super::SharePartition;
 use super::gate::Gate;
 use crate::mutations::{Rule, holds};
+use crate::share::changes::aborted;
 use crate::share::changes::revision::OrderStage;
 use crate::share::delivery::admission;
 use crate::share::delivery::selection::{NEXT, Offer, Selection};
@@ -208,6 +209,7 @@ impl SharePartition {
             let copies = &self.buffers.copies;
             self.opening.advance(depth, &mut self.state, copies, cx);
         }
+        aborted::screen(&mut self.state, &mut self.buffers, cx);
         if !self.reads_source(cx) {
             return;
         }
