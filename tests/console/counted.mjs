@@ -123,7 +123,7 @@ await run(async ({ page, api, send, open, follow, see, click, fill, card, button
   assert.equal((await api("GET", "groups/billing")).lag_records, 1);
 
   // A key that its producer has delayed by a week.
-  await api("POST", "topics", { name: "reminders", partitions: 1, settings: ordered });
+  await api("POST", "topics", { name: "reminders", partitions: 1, settings: { ...ordered, "retention.ms": "-1" } });
   await publish("reminders", [{ message_key: "next-week", payload: "x", delay_ms: 7 * 86_400_000 }, ...keyed(["next-week"])]);
   const poll = (group, topic) => api("POST", `groups/${group}/messages:fetch`, { topic, lease_ms: 600_000, max_wait_ms: 100 });
   await until("the delayed key", async () => (await poll("mailer", "reminders")) && (await paused("mailer", "reminders")).length === 1);

@@ -81,6 +81,9 @@ await run(async ({ page, api, open, follow, see, seeAll, click, fill, choose, ca
   await see("About 21 waiting.", card("Dead letters"));
   await click("Next", card("Dead letters"));
   await assertKept(() => seeAll(keysIn("Dead letters"), ["m16", "k0", "k1", "k2"]));
+  await choose("Topic", "audit");
+  await see("0 waiting.");
+  assert.equal(await page.locator(".pager").count(), 0);
 
   await follow("Lag");
   await seeAll('[aria-label="Order"] td:not(:last-child)', ["audit", "none", "the topic's setting", "pay", "key", "the default"]);

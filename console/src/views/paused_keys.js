@@ -185,14 +185,16 @@ function SkipMatchingDialog({ group, topic, onChange, onClose }) {
 }
 
 /**
- * `filter` may select a key.
+ * Of `filter`, only the key applies.
  * @param {Scope & {
- *   filter: { message_key?: string, message_key_base64?: string }, round: number, mayChange: boolean,
+ *   filter: { message_key?: string, message_key_base64?: string, error_class?: string, from_ms?: number },
+ *   round: number, mayChange: boolean,
  *   onRedrive: false | ((selection: { message: Paused }) => void),
  * }} properties
  */
-export function PausedKeys({ filter: { message_key, message_key_base64 }, round, mayChange, onRedrive, ...scope }) {
+export function PausedKeys({ filter, round, mayChange, onRedrive, ...scope }) {
   const { group, topic } = scope;
+  const { message_key, message_key_base64, error_class, from_ms } = filter;
   const query = { topic, message_key, message_key_base64 };
   const listing = { url: path`v1/groups/${group.group}/paused-keys`, field: "paused", queries: [query] };
   const [poll, pager] = usePagedList(listing, { name: "paused keys", round, intervalMs: 3_000 });
@@ -220,9 +222,10 @@ export function PausedKeys({ filter: { message_key, message_key_base64 }, round,
   `;
   // That dialog has its own filter, and would reach keys that this list hides.
   const maySkipMany = mayChange && !isFiltered && poll.data?.rows.length > 0;
+  const unfiltered = error_class || from_ms ? " Only the key of the filter applies here." : "";
   const skipMany = maySkipMany && html`<button onClick=${() => open({ dialog: SkipMatchingDialog })}>Skip matching…</button>`;
   return html`
-    <${Card} title="Paused keys" note="Later messages of these keys wait for a failed, delayed or lost one" actions=${skipMany}>
+    <${Card} title="Paused keys" note="Later messages of these keys wait for a failed, delayed or lost one.${unfiltered}" actions=${skipMany}>
       <${Loaded} poll=${poll}>${table}<//>
       ${pager}
       ${opened && html`<${opened.dialog} ...${scope} paused=${opened.paused} onClose=${() => open(null)} />`}
