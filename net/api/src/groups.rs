@@ -102,6 +102,19 @@ pub struct Group<'a> {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(required))]
     pub lost_offsets: Cow<'a, [LostOffsets]>,
+    /// The dead letters of each topic from which the group has leased or dead-lettered messages.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub dead_letters: Cow<'a, [TopicDeadLetters]>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct TopicDeadLetters {
+    pub topic: String,
+    /// An estimate of those that were neither redriven, skipped nor discarded. Null while a partition is unavailable.
+    #[cfg_attr(feature = "openapi", schema(required))]
+    pub waiting: Option<u64>,
 }
 
 /// A topic whose offsets an abandoned consumer group has lost at a limit on groups or offsets.

@@ -464,6 +464,8 @@ pub struct TopicDetails {
     pub orders: Vec<api::TopicOrder>,
     /// The topics whose offsets a consumer group has lost.
     pub lost_offsets: Vec<api::LostOffsets>,
+    /// The numbers of waiting dead letters.
+    pub dead_letters: Vec<api::TopicDeadLetters>,
 }
 
 /// Returns 200 with the group's state, members and per-partition lag.
@@ -537,6 +539,7 @@ pub fn describe_group_response(
         protocol: description.protocol.as_str().into(),
         members: members.collect(),
         orders: topics.orders.as_slice().into(),
+        dead_letters: topics.dead_letters.as_slice().into(),
         lag_records,
         ready_records: backlog.ready,
         blocked: backlog.blocked_view(),

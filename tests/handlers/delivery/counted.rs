@@ -156,6 +156,8 @@ fn one_page_reaches_the_open_dead_letters_behind_resolved_ones() {
     let body = json!({ "topic": "g", "to_offset": 47 });
     fixture.post(&group.path("dead-letters:discard"), body);
 
+    let counts = fixture.get("/v1/groups/g")["dead_letters"].take();
+    assert_eq!(counts, json!([{ "topic": "g", "waiting": 3 }]));
     let page = fixture.get(&group.path("dead-letters?topic=g&open=true&page_size=2"));
     let first = page["dead_letters"].as_array().unwrap();
     assert_eq!(column(first, "offset"), json!([47, 48]));

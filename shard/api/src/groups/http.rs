@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corelog_api::TenantPage;
-use corelog_api::groups::{JoinRequest, LostOffsets, TopicOrder};
+use corelog_api::groups::{JoinRequest, LostOffsets, TopicDeadLetters, TopicOrder};
 use corelog_api::tenants::TenantQuery;
 use corelog_engine::group::GroupProgress;
 use corelog_engine::metadata::{GroupType, Topic};
@@ -229,14 +229,23 @@ pub(crate) async fn describe_group(
         .sum();
     context.reserve_entries(entries).await?;
     let progress = context.service.groups().progress(group).await?;
-    let (lags, net_rate) = partition_lags(context, group, &description, &progress, entries).await?;
+    let (lags, net_rate, shares) =
+        partition_lags(context, group, &description, &progress, entries).await?;
     // The coordinator does not know of workers without an id.
     if description.state == GroupState::Empty
         && lags.iter().flat_map(|lag| &lag.share).any(has_worker)
     {
         description.state = GroupState::Stable;
     }
+    let work_by_topic = context.service.lag().work(group, &shares).await;
+    let dead_letters = work_by_topic
+        .into_iter()
+        .map(|(topic, work)| TopicDeadLetters {
+            topic,
+            waiting: (!work.is_incomplete).then_some(work.dead_letters),
+        });
     let topics = TopicDetails {
+        dead_letters: dead_letters.collect(),
         lost_offsets: lost_offsets(context, &progress),
         withheld: withheld_partitions(context, progress).await,
         orders: orders(context, group)?,

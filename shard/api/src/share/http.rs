@@ -5,6 +5,7 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corelog_api::messages::Isolation;
 use corelog_api::share::{RetryRequest, RetryResponse, SkipMatchingRequest, SkipRequest};
 use corelog_api::{PAGE_SIZE_DEFAULT, PAGE_SIZE_MAX};
 use corelog_batch::headers;
@@ -627,7 +628,12 @@ async fn find_delayed(
     key: Option<&[u8]>,
 ) -> Option<Cancel> {
     let offset = offset?;
-    let read = read_one(context, topic, source, offset, MessageQuery::default()).await;
+    // A group that reads uncommitted messages also waits for those of open and aborted transactions.
+    let query = MessageQuery {
+        isolation: Some(Isolation::ReadUncommitted),
+        envelope: false,
+    };
+    let read = read_one(context, topic, source, offset, query).await;
     let message = read.messages.first()?;
     let due_ms = headers::number(headers::last(message.headers.refs(), headers::DELIVER_AT)?)?;
     let is_selected = message.offset == offset && (key.is_none() || key == message.key.as_deref());

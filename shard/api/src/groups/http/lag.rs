@@ -31,7 +31,7 @@ const SEARCHED_BACKLOGS_MAX: usize = 64;
 pub(crate) type Lags = BTreeMap<PartitionId, PartitionLag>;
 
 /// Returns the lag of every assigned partition and of all partitions of topics with committed
-/// offsets or a subscription, sorted by topic and index. Also returns the net rate of their sum.
+/// offsets or a subscription, sorted by topic and index. Also returns the net rate of their sum, and the retry logs.
 /// `reserved_entries` are those for which the request already holds memory.
 pub(crate) async fn partition_lags(
     context: &RequestContext,
@@ -39,7 +39,7 @@ pub(crate) async fn partition_lags(
     description: &GroupDescription,
     progress: &GroupProgress,
     reserved_entries: usize,
-) -> Result<(Vec<PartitionLag>, Option<f64>), Problem> {
+) -> Result<(Vec<PartitionLag>, Option<f64>, ShareStatuses), Problem> {
     let service = &context.service;
     let mut offsets = service.offsets().positions(group).await?;
     let holding = progress
@@ -92,7 +92,7 @@ pub(crate) async fn partition_lags(
         named.extend(name.map(|topic| PartitionLag { topic, ..lag }));
     }
     named.sort_by(|a, b| (&a.topic, a.partition).cmp(&(&b.topic, b.partition)));
-    Ok((named, net_rate))
+    Ok((named, net_rate, shares))
 }
 
 /// Builds the lags without topic names and ages. `logs` has one entry for each position.
