@@ -35,6 +35,9 @@ use crate::mutations::{Rule, holds};
 use crate::producer::{ProducerTable, SnapshotError, TransactionTable};
 use crate::time::Monotonic;
 
+/// On a low or full drive, a retry log that is truncated rolls a segment above this size, in bytes.
+const SHORT_SEGMENT_BYTES: u64 = 256 << 10;
+
 /// The highest offset below which this log was known to be committed, and the epoch in which that
 /// was learned.
 #[derive(Clone, Copy, Debug, Default)]
@@ -492,7 +495,7 @@ impl Store {
         let may_move = self.log.phase() == LogPhase::Ready && start <= self.log.durable_end();
         if start > current && may_move {
             self.requested_start = start;
-            self.log.delete_before(start, cx.disk(self.partition));
+            self.delete_before(start, cx);
         }
     }
 
@@ -672,6 +675,14 @@ impl Store {
 
     pub(crate) fn delete_before(&mut self, offset: Offset, cx: &mut Context) {
         self.log.delete_before(offset, cx.disk(self.partition));
+        // Only whole segments free space, so a retry log that is short of it lets its next truncation pass this one.
+        let drive = cx.env.drive(self.drive);
+        if drive.level != DiskLevel::Normal
+            && !drive.is_exhausted()
+            && (cx.env.image.topic(self.partition.topic)).is_some_and(Topic::is_retry_topic)
+        {
+            (self.log).roll_above(SHORT_SEGMENT_BYTES, cx.disk(self.partition));
+        }
     }
 
     /// Builds the producer table from the recovered snapshot and the batches scanned above it.

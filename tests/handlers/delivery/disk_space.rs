@@ -231,6 +231,27 @@ fn dead_letters_on_another_broker_stop_publishes_until_their_group_is_released()
 }
 
 #[test]
+fn failing_group_leaves_its_backlog_in_the_topic() {
+    let mut fixture = subscribed(Fixture::standalone(), "none");
+    restart_at(&mut fixture.cluster.brokers[0], "low");
+    let mut jobs = Jobs::new(&fixture);
+    for _ in 0..20 {
+        jobs.publish().unwrap();
+    }
+    fixture.cluster.clock.advance_until("the group stalls", || {
+        jobs.work(Worker::Rejects);
+        jobs.state()["stall"] == "disk_space"
+    });
+    assert_eq!(jobs.fetch(), Vec::<Value>::new());
+    let dead_lettered = jobs.state()["dead_lettered"].as_u64().unwrap();
+    assert!(dead_lettered <= 7 * BATCH as u64, "{dead_lettered}");
+
+    jobs.await_dead_letters();
+    jobs.remedy(Worker::Rejects);
+    jobs.finish();
+}
+
+#[test]
 fn old_dead_letters_do_not_stop_a_healthy_topic() {
     let mut fixture = subscribed(Fixture::standalone(), "none");
     let mut jobs = Jobs::new(&fixture);

@@ -376,7 +376,7 @@ impl RetryLog {
     }
 
     pub fn snapshot_if_due(&mut self, cx: &mut StateContext) {
-        cx.snapshot_if_due(self.partition.size(&self.settings));
+        cx.snapshot_if_due(self.partition.size(&self.settings, self.space.level));
     }
 
     /// Releases the memory of an unloaded log. Returns the fetches whose leases have not been reported.

@@ -201,7 +201,11 @@ impl<'a> Selection<'a> {
         if prefers_lanes {
             self.add_parked(state.parked.waiting());
         }
-        if self.request.messages_max < LARGE_LEASE_MESSAGES || number % TURN_INTERVAL_LEASES == 1 {
+        if state.shortage.stops_untried() {
+            // They stay in the source until the failures are resolved.
+        } else if self.request.messages_max < LARGE_LEASE_MESSAGES
+            || number % TURN_INTERVAL_LEASES == 1
+        {
             self.add_ready(state.window.ready());
         } else {
             self.add_ready(state.window.oldest_ready());

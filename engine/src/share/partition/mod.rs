@@ -37,6 +37,7 @@ use super::{
     CallResult, CallToken, Content, Contract, OUTBOX_BATCH_BYTES, Outbox, Redrives, ShareContext,
     ShareSettings, ShareStatus, Stall, Subscription,
 };
+use crate::disk::DiskLevel;
 use crate::ids::{Offset, PartitionId};
 use crate::invariants::Checker;
 use crate::mutations::{Rule, holds};
@@ -325,7 +326,7 @@ impl SharePartition {
     }
 
     /// The sizes that determine whether a snapshot is due.
-    pub fn size(&self, settings: &ShareSettings) -> StateSize {
+    pub fn size(&self, settings: &ShareSettings, level: DiskLevel) -> StateSize {
         if self.rewrite.needs_snapshot {
             return StateSize {
                 live_bytes: 0,
@@ -335,7 +336,13 @@ impl SharePartition {
         StateSize {
             // A settlement is much smaller in the log than in memory.
             live_bytes: (self.state.memory_bytes() - self.state.recent.memory_bytes / 8 * 7) as u64,
-            growth_bytes_min: settings.snapshot_bytes,
+            growth_bytes_min: match level {
+                DiskLevel::Normal => settings.snapshot_bytes,
+                // The copies that a redrive leaves behind must not use up the reserve.
+                DiskLevel::Low | DiskLevel::Full => {
+                    settings.snapshot_bytes.min(settings.set_aside_bytes_min)
+                }
+            },
         }
     }
 

@@ -183,8 +183,18 @@ impl Shortage {
         change.is_some_and(|change| change.failed + change.waiting > change.set_aside_max())
     }
 
-    /// Whether redrives wait, because their messages fail again. Waiting messages do not count, because a redrive may release them.
+    /// Whether the messages that were read ahead are not leased. Their copies could be far larger than the allowance.
+    pub fn stops_untried(&self) -> bool {
+        self.mostly_fails()
+    }
+
+    /// Whether redrives wait, because their messages fail again.
     pub fn stops_redrives(&self) -> bool {
+        self.mostly_fails()
+    }
+
+    /// Waiting messages do not count, because they may wait for an untried message or a redrive.
+    fn mostly_fails(&self) -> bool {
         let change = self.change();
         change.is_some_and(|change| change.failed > change.set_aside_max())
     }

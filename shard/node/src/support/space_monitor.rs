@@ -183,7 +183,8 @@ impl SpaceMonitor {
                 if let Ok(Err(error)) = adjusted.await {
                     tracing::debug!(%error, "failed to adjust the reserved space");
                 }
-                if let headroom @ 1.. = report.headroom_bytes() {
+                // Retries and redrives use the reserve of a full drive, and must stop before its end.
+                if let headroom @ 1.. = report.headroom_bytes().max(report.reserve_bytes()) {
                     interval = Duration::from_millis(headroom / WRITE_BYTES_PER_MS);
                 }
             }

@@ -50,6 +50,7 @@ fn work(world: &mut World, outcome: impl Fn(u64) -> Outcome) -> u64 {
 fn failing_group_leaves_its_backlog_in_the_source() {
     for failure in [reject(), nack(ErrorClass::Transient, Some(3_600_000))] {
         let mut world = world_with_backlog(LOW);
+        world.settings.ready_messages = 256;
         let failed = work(&mut world, |_| failure.clone());
         assert!((10..50).contains(&failed), "{failed}");
         assert!(world.status().stall.is_some());

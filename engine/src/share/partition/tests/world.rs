@@ -405,7 +405,7 @@ impl World {
         let now = self.now.monotonic;
         let end = Offset(self.log.end);
         self.snapshots
-            .begin_if_due(partition.size(&self.settings), now);
+            .begin_if_due(partition.size(&self.settings, self.space.level), now);
         self.has_snapshot_work = false;
         if let Some(part) = self.snapshots.next_part(end..end) {
             let mut effects = Vec::new();

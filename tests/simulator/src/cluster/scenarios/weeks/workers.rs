@@ -6,6 +6,7 @@ use corelog_engine::controller::{
     SubscriptionRequest, add_redrive, create_dead_letter_topic, set_redrive_state, subscribe,
 };
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
+use corelog_engine::metadata::DefaultOrder;
 use corelog_engine::request::{Request, Response};
 use corelog_engine::share::{
     ErrorClass, Failure, Holder, LeaseRequest, Outcome, Redrive, RedriveId, RedriveState,
@@ -52,6 +53,8 @@ impl Workers {
             source: sources[0].topic,
             kind: SubscriptionKind::Share,
             start_offsets: ends.map(Offset).collect(),
+            // A Kafka share consumer leaves its group unordered.
+            default_order: (world.rng).pick(&[DefaultOrder::Key, DefaultOrder::Unordered]),
         };
         let defaults = world.topic_defaults();
         let records = subscribe(&world.consensus.image, &request, &defaults, &mut || {
