@@ -35,4 +35,6 @@ pub use self::core_bucket::CoreBucket;
 pub use self::group_session::GroupSession;
 pub use self::rate::{Overflow, Rate, RateLimit, TokenGrant, TokenRequest};
 pub use self::usage::{TenantUsage, Usage, UsageTable};
-pub use self::view::{BURST_MS_DEFAULT, DiskPressure, QuotaView, in_flight_share};
+pub use self::view::{
+    BURST_MS_DEFAULT, DiskPressure, QuotaView, in_flight_share, is_nearly_used_up,
+};

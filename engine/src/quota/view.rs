@@ -136,7 +136,8 @@ impl QuotaView {
     }
 }
 
-fn is_nearly_used_up(used: u64, limit: u64) -> bool {
+/// Whether a tenant has used 90% of a quota.
+pub fn is_nearly_used_up(used: u64, limit: u64) -> bool {
     used >= limit - limit / 10
 }
 

@@ -24,6 +24,23 @@ fn apply(declarations: &str) -> String {
     format!("printf '[tenants.default]\\n{declarations}\\n' | corelog apply -")
 }
 
+/// Neither change reorders anything by itself.
+#[test]
+fn apply_asks_about_what_only_its_steps_together_give_up() {
+    let fixture = &Fixture::standalone();
+    fixture.create_topic("t", 1, json!({ "corelog.order": "key" }));
+    let own = json!({ "corelog.order": "key" });
+    fixture.call(
+        "PATCH",
+        "/v1/groups/g/settings",
+        &json!({ "settings": own }),
+    );
+    assert!(fixture.poll("g", "t", 1).is_empty());
+    let both = apply(r#"topics.t.corelog.order = "none"\ngroups.g = {}"#);
+    assert_prints(fixture, &both, 1, "changes from key to none");
+    assert_eq!(fixture.get("/v1/groups/g/settings")["settings"], own);
+}
+
 #[test]
 fn commands_and_apply_ask_the_same_question() {
     let fixture = &Fixture::standalone();

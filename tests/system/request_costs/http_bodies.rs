@@ -4,6 +4,7 @@ use serde_json::{Map, Value, json};
 
 /// The string fields that may be longer than a name. A string without a documented limit must be one of them.
 const DATA_FIELDS: &[&str] = &[
+    "cursor",
     "error",
     "message_key",
     "message_key_base64",

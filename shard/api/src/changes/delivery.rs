@@ -18,6 +18,7 @@ use crate::service::Service;
 struct Weakening {
     order: bool,
     pause_at_dead_letter: bool,
+    wait_for_delay: bool,
     wait_at_gap: bool,
     isolation: bool,
 }
@@ -36,6 +37,7 @@ impl Weakening {
             pause_at_dead_letter: stays_ordered
                 && old.pauses_after_last_attempt
                 && !new.pauses_after_last_attempt,
+            wait_for_delay: stays_ordered && old.delay_holds_key && !new.delay_holds_key,
             wait_at_gap: stays_ordered && old.waits_at_gap && !new.waits_at_gap,
             isolation: old.isolation == Isolation::ReadCommitted && new.isolation != old.isolation,
         }
@@ -103,6 +105,13 @@ fn add_one(delivery: &Delivery, scope: Scope<'_>, backlog: Option<&Backlog>, rep
             amount(keys, "paused key")
         );
         report.add(Reorder, scope, keys, text);
+    }
+    // Any unfinished message may have a delay that the group has not read yet.
+    if weakening.wait_for_delay && messages != Some(0) {
+        let text = format!(
+            "a delayed message of {topic} no longer holds back the later ones of its key in {group}, which has {unfinished}"
+        );
+        report.add(Reorder, scope, messages, text);
     }
     if weakening.wait_at_gap && gaps != Some(0) {
         let gaps_text = amount(gaps, "gap");

@@ -7,11 +7,13 @@ use corelog_api::changes::ConsequenceKind::Unprotect;
 use corelog_api::config::ChangeConfigRequest;
 use corelog_engine::ids::{BrokerId, TenantId};
 use corelog_engine::metadata::{ClusterConfigChange, ClusterSetting, GroupType};
-use corelog_engine::request::{GroupListing, GroupState};
+use corelog_engine::quota::is_nearly_used_up;
+use corelog_engine::request::GroupListing;
 use corelog_engine::tenant::{Quota, QuotaChanges, QuotaScope, Quotas, Tenant, TenantPatch};
 use corelog_net::http::Problem;
 use corelog_net::http::changes::{Report, Scope};
 use corelog_net::text::counted;
+use corelog_runtime::tenants::consume_budget;
 
 use super::effects::{Effect, of_cluster_setting, of_quota};
 use super::messages::GROUPS_MAX;
@@ -97,8 +99,7 @@ pub(super) async fn of_tenant(
     let changes = patch.quotas.iter();
     let limits = changes.map(|(quota, limit)| (*quota, limit.or(rule.get(quota).copied())));
     let lowered = tenants.read(Some(name), |tenant| Lowered::of(tenant, limits))?;
-    let reached = lowered.reached(&context.service);
-    Ok(of_reached(context, Vec::from_iter(reached)).await)
+    Ok(of_lowered(context, vec![lowered]).await)
 }
 
 pub(super) async fn of_rule(
@@ -106,24 +107,23 @@ pub(super) async fn of_rule(
     scope: QuotaScope,
     quotas: QuotaChanges,
 ) -> Result<Report, Problem> {
-    let service = &context.service;
-    let tenants = service.tenants();
-    // The rules for client ids have only rates.
+    let tenants = context.service.tenants();
+    let applies_to_tenants = scope == QuotaScope::Tenants;
     tenants
         .alter_quota_rule(scope, quotas.clone(), true)
         .await?;
+    if !applies_to_tenants {
+        return Ok(Report::default());
+    }
     let lowered = tenants.list(|tenant| {
         let limits = quotas.iter().map(|(quota, limit)| (*quota, *limit));
         let inherited = limits.filter(|(quota, _)| !tenant.own_quotas.contains_key(quota));
         Lowered::of(tenant, inherited)
     })?;
-    let reached = lowered
-        .into_iter()
-        .filter_map(|tenant| tenant.reached(service));
-    Ok(of_reached(context, reached.collect()).await)
+    Ok(of_lowered(context, lowered).await)
 }
 
-/// The quotas of a tenant that a change lowers, and to which groups give way.
+/// The quotas of a tenant that a change lowers.
 struct Lowered {
     id: TenantId,
     tenant: String,
@@ -133,29 +133,48 @@ struct Lowered {
 impl Lowered {
     fn of(tenant: &Tenant, limits: impl Iterator<Item = (Quota, Option<u64>)>) -> Self {
         let limits = limits.filter_map(|(quota, limit)| Some((quota, limit?)));
-        let lowered = limits.filter(|(quota, limit)| {
-            of_quota(*quota) == Effect::Limit
-                && tenant.quotas.get(quota).is_none_or(|old| limit < old)
-        });
+        let lowered =
+            limits.filter(|(quota, limit)| tenant.quotas.get(quota).is_none_or(|old| limit < old));
         Self {
             id: tenant.id,
             tenant: tenant.name.clone(),
             limits: lowered.collect(),
         }
     }
+}
 
-    /// `None` if the usage is known to be below all of them.
-    fn reached(self, service: &Service) -> Option<Reached> {
-        self.limits.first()?;
-        let usage = service.tenants().usage(self.id);
-        let is_reached =
-            |(quota, limit): &(Quota, u64)| usage.get(quota).is_none_or(|now| now.used >= *limit);
-        let (quota, _) = self.limits.into_iter().find(is_reached)?;
-        Some(Reached {
-            tenant: self.tenant,
+/// Compares the usage of each tenant with its lowered quotas.
+async fn of_lowered(context: &RequestContext, tenants: Vec<Lowered>) -> Report {
+    let mut reached = Vec::new();
+    let mut notes = Vec::new();
+    for Lowered { id, tenant, limits } in tenants {
+        consume_budget().await;
+        if limits.is_empty() {
+            continue;
+        }
+        let usage = context.service.tenants().usage(id);
+        let used = |quota: &Quota| usage.get(quota).map(|usage| usage.used);
+        for (quota, limit) in &limits {
+            if let Some(used) = used(quota).filter(|used| used > limit && notes.len() < GROUPS_MAX)
+            {
+                notes.push(format!(
+                    "tenant {tenant} already uses {used} of the quota {}, so requests that need more are delayed or refused",
+                    quota.name()
+                ));
+            }
+        }
+        let displacing = limits.iter().find(|(quota, limit)| {
+            of_quota(*quota) == Effect::Limit
+                && used(quota).is_none_or(|used| is_nearly_used_up(used, *limit))
+        });
+        reached.extend(displacing.map(|(quota, _)| Reached {
+            tenant,
             limit: quota.name(),
-        })
+        }));
     }
+    let mut report = of_reached(context, reached).await;
+    notes.into_iter().for_each(|note| report.note(note));
+    report
 }
 
 /// Counts the messages of the abandoned groups of these tenants.
@@ -168,39 +187,40 @@ async fn of_reached(context: &RequestContext, reached: Vec<Reached>) -> Report {
         let Ok(owner) = context.service.viewing(Some(tenant)) else {
             continue;
         };
-        let (groups, are_all) = abandoned_groups(&owner, remaining).await;
+        let (groups, are_all) = consumer_groups(&owner, remaining).await;
         is_complete &= are_all;
         remaining -= groups.len();
         for group in &groups {
-            let backlog = Backlog::if_known(context, &owner, group, None).await;
-            is_complete &= backlog.is_some();
-            let messages = backlog.as_ref().map_or(0, Backlog::messages);
-            if messages > 0 {
-                let text = format!(
-                    "the abandoned group {group:.80} of tenant {tenant} gives way to {limit}, and can lose up to {} that it has not processed",
-                    counted(messages, "message")
-                );
-                let scope = Scope {
-                    topic: None,
-                    group: Some(group),
-                };
-                report.add(Unprotect, scope, Some(messages), text);
+            match abandoned_messages(context, &owner, group).await {
+                None => is_complete = false,
+                Some(0) => {}
+                Some(messages) => {
+                    let text = format!(
+                        "the abandoned group {group:.80} of tenant {tenant} gives way to {limit}, and can lose up to {} that it has not processed",
+                        counted(messages, "message")
+                    );
+                    let scope = Scope {
+                        topic: None,
+                        group: Some(group),
+                    };
+                    report.add(Unprotect, scope, Some(messages), text);
+                }
             }
         }
     }
     if !is_complete {
-        let text = "abandoned groups that could not be checked give way to the lower limit, and can lose their messages";
+        let text = "not all groups could be checked; an abandoned one gives way to the lower limit, and can lose its messages";
         report.add(Unprotect, Scope::default(), None, text.to_owned());
     }
     report
 }
 
-/// Up to `count_max` abandoned groups of the viewed tenant, and whether those are all.
-async fn abandoned_groups(owner: &Service, count_max: usize) -> (Vec<String>, bool) {
+/// Up to `count_max` consumer groups of the viewed tenant, and whether those are all. A share group never gives way.
+async fn consumer_groups(owner: &Service, count_max: usize) -> (Vec<String>, bool) {
     let mut groups = Vec::new();
     let mut are_all = true;
     let visit = async |listing: GroupListing| {
-        if listing.group_type != GroupType::Share && listing.state == GroupState::Empty {
+        if listing.group_type != GroupType::Share {
             if groups.len() == count_max {
                 are_all = false;
                 return ControlFlow::Break(());
@@ -211,4 +231,23 @@ async fn abandoned_groups(owner: &Service, count_max: usize) -> (Vec<String>, bo
     };
     let listed = owner.groups().list("", visit).await;
     (groups, are_all && listed.is_ok())
+}
+
+/// The unprocessed messages in the topics that a group has abandoned. `None` if that is unknown.
+async fn abandoned_messages(context: &RequestContext, owner: &Service, group: &str) -> Option<u64> {
+    let subscribed = owner
+        .offsets()
+        .subscribed_positions(owner.viewed_tenant_id(), group);
+    let mut abandoned = subscribed.await.ok()?.topics;
+    abandoned.retain(|topic| topic.is_abandoned && !topic.is_evicted);
+    if abandoned.is_empty() {
+        return Some(0);
+    }
+    let backlog = Backlog::if_known(context, owner, group, None)
+        .await?
+        .by_topic();
+    let counts = abandoned
+        .iter()
+        .filter_map(|found| backlog.get(&found.topic));
+    Some(counts.copied().fold(0, u64::saturating_add))
 }

@@ -154,6 +154,12 @@ fn weaker_order_names_the_groups_that_it_reorders() {
         json!([["reorder", "g", 3]])
     );
     assert_eq!(change("corelog.order", "partition"), json!([]));
+    let of_group =
+        |order: &str| preview_settings(&fixture, SETTINGS, json!({ "corelog.order": order }));
+    assert_eq!(of_group("none").summary(), json!([["reorder", "g", 3]]));
+    assert_eq!(of_group("key").summary(), json!([]));
+    let by_default = preview_settings(&fixture, TOPIC, json!({ "corelog.order": null }));
+    by_default.assert_says("warning", "no longer holds back the later ones of its key");
     assert_eq!(change("corelog.on_gap", "continue"), json!([]));
     fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "invalid");
     wait::until("the key is paused", || {
@@ -168,15 +174,60 @@ fn growth_without_a_cutover_names_the_groups_that_are_behind() {
     fixture.publish("t", &[("a", "1"), ("b", "2")]);
     commit(&fixture, "behind", 1);
     commit(&fixture, "current", 2);
+    let unordered = json!({ "settings": { "corelog.order": "none" } });
+    fixture.call("PATCH", "/v1/groups/unordered/settings", &unordered);
+    for group in ["g", "unordered"] {
+        fixture.lease(group, "t", 1);
+    }
     let growth = preview(&fixture, "PATCH", TOPIC, json!({ "partitions": 2 }));
-    assert_eq!(growth.summary(), json!([["reorder", "behind", 1]]));
+    assert_eq!(
+        growth.summary(),
+        json!([["reorder", "g", 2], ["reorder", "behind", 1]])
+    );
     assert_eq!(growth.answer["consequences"][0]["is_advisory"], true);
     growth.assert_says("warning", "catch up first, or set corelog.order=key");
 
-    let ordered = json!({ "partitions": 2, "settings": { "corelog.order": "key" } });
+    let settings = json!({ "corelog.order": "key", "corelog.partitioner": "murmur2" });
+    let ordered = json!({ "partitions": 2, "settings": settings });
     let growth = preview(&fixture, "PATCH", TOPIC, ordered);
     assert_eq!(growth.summary(), json!([]));
     growth.assert_says("notes", "INVALID_PARTITIONS");
+}
+
+#[test]
+fn lower_limit_names_only_the_groups_that_are_abandoned() {
+    let mut fixture = Fixture::standalone();
+    fall_behind(&fixture, json!({}));
+    commit(&fixture, "abandoned", 1);
+    fixture.cluster.clock.jump(Duration::from_hours(4 * 24));
+    fixture.cluster.brokers[0].restart();
+    commit(&fixture, "slow", 0);
+    let change = |path: &str, body| preview(&fixture, "PATCH", path, body);
+    let quotas = |limits| change("/v1/tenants/default/quotas", limits);
+    let gives_way = json!([["unprotect", "abandoned", 2]]);
+    fixture
+        .cluster
+        .clock
+        .advance_until("the usage is known", || {
+            quotas(json!({ "stored_bytes": 1 })).summary() == gives_way
+        });
+    quotas(json!({ "stored_bytes": 1 })).assert_says("notes", "tenant default already uses");
+    assert_eq!(
+        quotas(json!({ "stored_bytes": 1_u64 << 40 })).summary(),
+        json!([])
+    );
+    assert_eq!(
+        quotas(json!({ "ingress_bytes_per_s": 1_024 })).summary(),
+        json!([])
+    );
+    let rule = json!({ "scope": "tenants", "quotas": { "stored_bytes": 1 } });
+    assert_eq!(change("/v1/quota-rules", rule).summary(), gives_way);
+    let config = |limit: &str| {
+        let settings = json!({ "groups_per_core_max": limit });
+        preview_settings(&fixture, "/v1/cluster/config", settings).summary()
+    };
+    assert_eq!(config("1"), gives_way);
+    assert_eq!(config("1000"), json!([]));
 }
 
 #[test]
@@ -299,7 +350,11 @@ fn every_setting_asks_or_costs_a_group_nothing() {
             if changed == 200 {
                 // Lets retention and compaction run.
                 fixture.cluster.clock.advance(Duration::from_secs(2));
-                fixture.call("PATCH", path, &json!({ "settings": { name: stored } }));
+                let mut restored = json!({ name: stored });
+                if name == "remote.storage.enable" {
+                    restored["remote.log.delete.on.disable"] = json!("true");
+                }
+                fixture.call("PATCH", path, &json!({ "settings": restored }));
             }
         }
     }
@@ -310,6 +365,7 @@ fn every_setting_asks_or_costs_a_group_nothing() {
         (TOPIC, "corelog.retention.wait"),
         (TOPIC, "retention.bytes"),
         (TOPIC, "retention.ms"),
+        (SETTINGS, "corelog.order"),
         (SETTINGS, "corelog.retention.wait"),
         (SETTINGS, "share.isolation.level"),
     ];
