@@ -302,6 +302,12 @@ fn dev_defaults(
 /// Runs a broker from its configuration.
 pub fn serve(arguments: ServeArguments, output: &Output) -> Result<(), Failure> {
     if arguments.print_settings {
+        let inherited = std::env::var_os("CORELOG_CONFIG").map(PathBuf::from);
+        if arguments.flags.has_flag() || arguments.config != inherited {
+            return Err(Failure::usage(
+                "--print-settings prints only the defaults; omit --config and the flags of the settings",
+            ));
+        }
         return print_settings(output);
     }
     restrict_umask();

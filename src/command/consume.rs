@@ -95,7 +95,7 @@ pub struct ConsumeArguments {
     #[arg(default_value = "read_committed", value_parser = isolation_parser())]
     isolation: Isolation,
     /// Print NULL for a null key or value, such as that of a tombstone, instead of nothing.
-    #[arg(short = 'Z', long)]
+    #[arg(short = 'Z', long, conflicts_with_all = ["exec", "post"])]
     print_null: bool,
     /// Print Avro, Protobuf and JSON Schema messages as bytes instead of JSON.
     #[arg(long)]

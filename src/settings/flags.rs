@@ -37,6 +37,11 @@ impl SettingFlags {
         Ok(())
     }
 
+    /// Whether a setting comes from the command line.
+    pub fn has_flag(&self) -> bool {
+        self.0.iter().any(|(.., source)| *source == Source::Flag)
+    }
+
     /// The keys of the settings.
     pub fn keys(&self) -> impl Iterator<Item = &'static str> {
         self.0.iter().map(|(setting, ..)| setting.key())

@@ -87,7 +87,10 @@ fn broker_with_fewer_cores_than_cpus_may_run_on_each() {
 
 fn tune_apply(root: &Path, arguments: &[&str]) -> String {
     let mut command = Command::new(binary().unwrap());
-    command.args(["tune", "apply", "--root", ".", "--data-dirs", "a,b"]);
+    command.args(["tune", "apply", "--root", "."]);
+    if !arguments.contains(&"--undo") {
+        command.args(["--data-dirs", "a,b"]);
+    }
     let output = command.args(arguments).current_dir(root).output().unwrap();
     assert!(output.status.success(), "{output:?}");
     String::from_utf8(output.stdout).unwrap()

@@ -296,6 +296,22 @@ fn value_that_cannot_apply_is_a_usage_error() {
             "CORELOG_PASSWORD=x CORELOG_PASSWORD_FILE=f corelog ls",
             "both a password and",
         ),
+        (
+            "corelog serve --print-settings --cores 2",
+            "only the defaults",
+        ),
+        (
+            "corelog consume t -g g --share --max-retry-after 1s",
+            "--exec",
+        ),
+        (
+            "corelog consume t -g g --share --exec true -Z",
+            "cannot be used with",
+        ),
+        (
+            "corelog tune apply --root . --undo --data-dir a",
+            "cannot be used with",
+        ),
         // Each has a flag that excludes the required one.
         ("corelog publish t -K : --field-separator ,", "--key-field"),
         ("corelog consume t --exec true --partition 0", "--share"),

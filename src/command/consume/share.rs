@@ -41,6 +41,7 @@ const DOWNLOAD_WAIT_MAX: Duration = Duration::from_secs(30);
 /// The share group flags of `consume`.
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Share groups")]
+#[command(group = clap::ArgGroup::new("handler").args(["exec", "post"]).multiple(true))]
 pub struct ShareArguments {
     /// Use --group as a share group, which leases, retries and dead-letters single messages.
     #[arg(long, requires = "group", conflicts_with = "partition")]
@@ -66,7 +67,7 @@ pub struct ShareArguments {
     #[arg(long, value_name = "N", requires = "share")]
     rate: Option<NonZeroU32>,
     /// The longest time for which a handler or a command can hand a message back with Retry-After.
-    #[arg(long, value_name = "DURATION", requires = "share", default_value = "1h", value_parser = MILLISECONDS.range(1..=DELAY_MS_MAX))]
+    #[arg(long, value_name = "DURATION", requires = "handler", default_value = "1h", value_parser = MILLISECONDS.range(1..=DELAY_MS_MAX))]
     max_retry_after: u64,
     /// Lease duration, from 100ms to 1h. Leases are extended while a command or a request runs. Defaults to the
     /// group's setting.

@@ -15,8 +15,8 @@ pub struct ApplyArguments {
     /// The account whose locked-memory and open-file limits are raised.
     #[arg(long, default_value = "corelog", value_parser = parse_account)]
     broker_user: String,
-    /// Restore the values that earlier runs have replaced.
-    #[arg(long)]
+    /// Restore all values that earlier runs have replaced.
+    #[arg(long, conflicts_with_all = ["config", "data_dir", "cores", "cpus", "broker_user"])]
     undo: bool,
     /// Make the changes, which requires root. Without this flag they are only listed.
     #[arg(long)]
