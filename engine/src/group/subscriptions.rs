@@ -265,9 +265,10 @@ impl Group {
         if previous.is_none() {
             self.subscribe_to_committed(image, ctx);
         }
-        let read = match self.has_opaque_members() {
-            true => self.topics().collect(),
-            false => self.read_topics(image),
+        let read = if self.has_opaque_members() {
+            self.topics().collect()
+        } else {
+            self.read_topics(image)
         };
         let stopped_ms = self
             .empty_since_ms
