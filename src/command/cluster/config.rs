@@ -1,5 +1,7 @@
 //! `cluster config`.
 
+use std::collections::BTreeMap;
+
 use clap::{Args, Subcommand};
 use corelog_api::config::{ChangeConfigRequest, ConfigEntry, ConfigSource};
 use corelog_api::operations;
@@ -7,6 +9,7 @@ use corelog_node::ClusterSetting;
 
 use crate::command::confirmation::{Confirmation, show_preview};
 use crate::command::http_client::ConnectionArguments;
+use crate::command::topic::changed_settings;
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::table::{Table, cell, optional_cell};
@@ -82,28 +85,21 @@ pub(super) fn run(command: &ConfigCommand, output: &Output) -> Result<(), Failur
             output.list(&entries, table)
         }
         ConfigCommand::Set { settings, target } => {
-            let values = settings.iter().cloned();
-            change(
-                values.map(|(name, value)| (name, Some(value))),
-                target,
-                output,
-            )
+            change(changed_settings(settings, &[])?, target, output)
         }
-        ConfigCommand::Reset { names, target } => change(
-            names.iter().map(|name| (name.clone(), None)),
-            target,
-            output,
-        ),
+        ConfigCommand::Reset { names, target } => {
+            change(changed_settings(&[], names)?, target, output)
+        }
     }
 }
 
 fn change(
-    settings: impl Iterator<Item = (String, Option<String>)>,
+    settings: BTreeMap<String, Option<String>>,
     target: &ChangeArguments,
     output: &Output,
 ) -> Result<(), Failure> {
     let request = ChangeConfigRequest {
-        settings: settings.collect(),
+        settings,
         broker: target.broker,
         dry_run: target.dry_run,
     };
