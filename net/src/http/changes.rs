@@ -275,7 +275,7 @@ pub fn require_counted(
         Ok(expected) if expected.is_none_or(|expected| expected == current) => Ok(()),
         Ok(_) | Err(_) => Err(
             Problem::rejected(Rejection::TopicChanged).with_detail(format!(
-                "{subject} has changed since the preview, so nothing was done; check it and retry"
+                "{subject} has changed since the preview; check it and retry"
             )),
         ),
     }
