@@ -6,11 +6,11 @@ use corelog_engine::controller::{
     SubscriptionRequest, add_redrive, create_dead_letter_topic, set_redrive_state, subscribe,
 };
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
-use corelog_engine::metadata::DefaultOrder;
 use corelog_engine::request::{Request, Response};
 use corelog_engine::share::{
-    ErrorClass, Failure, Holder, LeaseRequest, Outcome, Redrive, RedriveId, RedriveState,
-    Settlement, ShareAction, ShareFetch, ShareResponse, ShareStatus, Stall, SubscriptionKind,
+    DefaultOrder, ErrorClass, Failure, Holder, LeaseRequest, Outcome, Redrive, RedriveId,
+    RedriveState, Settlement, ShareAction, ShareFetch, ShareResponse, ShareStatus, Stall,
+    SubscriptionKind,
 };
 use corelog_engine::time::Monotonic;
 
