@@ -91,7 +91,8 @@ fn setting_of_the_group_beats_that_of_the_topic_which_beats_the_default() {
 #[test]
 fn first_fetch_of_a_kafka_consumer_leaves_its_group_unordered() {
     let fixture = Fixture::standalone();
-    let starts: [(&'static str, fn(&mut Member)); 3] = [
+    type Start = fn(&mut Member);
+    let starts: [(&'static str, Start); 3] = [
         ("fetched", |_| {}),
         ("joined", Member::join),
         ("reset", |member| {
