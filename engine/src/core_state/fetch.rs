@@ -26,7 +26,7 @@ use crate::ids::{Offset, PartitionId, TenantId};
 use crate::invariants::{Checker, invariant, invariant_eq};
 use crate::limits::{DISK_READ_BYTES_MAX, FETCH_BYTES_MAX};
 use crate::log::{BatchChunks, LogError, ReadId, ReadStatus};
-use crate::metadata::{Isolation, Topic};
+use crate::metadata::Isolation;
 use crate::partition::gaps::{Scanner, outline};
 use crate::partition::{Partitions, Replica, rejection_of};
 use crate::rejection::Rejection;
@@ -232,13 +232,7 @@ impl Fetches {
         let offset = requested.offset;
         if let Some(reader) = state.fetch.reader {
             // Such a fetch replaces a lookup of the earliest offset.
-            if requested.skips_deleted
-                && cx
-                    .env
-                    .image
-                    .topic(partition.topic)
-                    .is_some_and(Topic::keeps_key_order)
-            {
+            if requested.skips_deleted {
                 replica.readers.on_lookup(reader, None, cx.now);
             }
             replica.readers.on_fetch(reader, offset);

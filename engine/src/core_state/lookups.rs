@@ -12,7 +12,7 @@ use crate::fairness::{FairQueue, Share, SharedLimit};
 use crate::ids::{Offset, PartitionId};
 use crate::limits::{CONCURRENT_LOOKUPS_MAX, LOOKUPS_WAITING_MAX};
 use crate::log::{FoundRecord, ReadId, ReadStatus, TimeQuery};
-use crate::metadata::{OffsetQuery, Topic};
+use crate::metadata::OffsetQuery;
 use crate::partition::{Partitions, Replica};
 use crate::rejection::Rejection;
 use crate::request::{FindOffset, FoundOffset, RequestId, Response};
@@ -100,9 +100,7 @@ impl Lookups {
             replica.check_high_watermark()?;
         }
         let end = replica.store.readable_end(request.isolation);
-        if let Some(reader) = request.reader
-            && (cx.env.image.topic(partition.topic)).is_some_and(Topic::keeps_key_order)
-        {
+        if let Some(reader) = request.reader {
             let end = (request.query == OffsetQuery::Latest).then_some(end);
             replica.readers.on_lookup(reader, end, cx.now);
         }

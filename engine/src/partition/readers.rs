@@ -1,7 +1,7 @@
 //! Where the clients of a partition have recently started to read.
 //!
 //! A consumer applies `auto.offset.reset` by itself, and may never commit the result. Its coordinator therefore asks the
-//! partition's leader whether it has skipped the records below a cutover ([`crate::group`]).
+//! partition's leader whether it has started at the end ([`crate::group`]).
 //!
 //! Invariants:
 //! 1. At most [`LOOKUPS_MAX`] lookups are kept. Those of the log end are dropped first, because a coordinator that

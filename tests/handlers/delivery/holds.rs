@@ -184,7 +184,9 @@ fn slowest_group_holds_data_until_it_is_deleted_or_opts_out() {
     }
     await_holders(&fixture, "held_data", &["first", "second", "workers"]);
     commit(&fixture, "second", "t", 1);
-    fixture.ack("workers", &fixture.lease("workers", "t", 2));
+    for _ in 0..2 {
+        fixture.ack("workers", &fixture.lease("workers", "t", 1));
+    }
     assert_eq!(log_start(&fixture, "t"), Some(0));
 
     opt_out(&fixture, "first");

@@ -36,6 +36,7 @@ fn abandoned_group_gives_way_to_stored_bytes_and_its_loss_outlasts_a_reset() {
         }
     }
     commit(&fixture, "abandoned", "abandoned", 3);
+    commit(&fixture, "recent", "recent", 0);
     restart_after(&mut fixture, DAY * 2);
     commit(&fixture, "recent", "recent", 0);
     restart_after(&mut fixture, DAY * 2);
@@ -169,8 +170,8 @@ fn abandoned_topic_makes_room_for_the_other_offsets_of_its_group() {
     let mut fixture = Fixture::standalone();
     for topic in ["old", "current", "next", "excess"] {
         fixture.create_topic(topic, 1, json!({}));
-        fixture.publish(topic, &[("key", "0")]);
     }
+    fixture.publish("old", &[("key", "0")]);
     configure(
         &fixture,
         "/v1/cluster/config",
