@@ -540,7 +540,8 @@ fn preview_says_when_a_change_ends_the_wait() {
             == "true"
     };
     for (settings, ends_wait) in [
-        (json!({ "retention.ms": "604800000" }), true),
+        (json!({ "retention.ms": "3600000" }), true),
+        (json!({ "retention.ms": "604800000" }), false),
         (json!({ "corelog.retention.wait": "false" }), true),
         (json!({ "retention.ms": "-1" }), false),
         (expiring(true), false),
@@ -556,7 +557,7 @@ fn preview_says_when_a_change_ends_the_wait() {
     configure(
         &fixture,
         "/v1/topics/t",
-        json!({ "retention.ms": "604800000" }),
+        json!({ "retention.ms": "3600000" }),
     );
     assert!(!waits());
     configure(&fixture, "/v1/topics/t", json!({ "retention.ms": null }));
