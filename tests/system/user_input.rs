@@ -206,7 +206,7 @@ fn publish_stores_the_records_of_a_text_file_or_names_the_line_that_it_refuses()
 #[test]
 fn flag_beats_variable_beats_file() {
     let home = Home::start();
-    home.run("echo \"data_dirs = ['file']\" > config; mkdir file");
+    home.run("echo \"data_dirs = ['file']\" > config; corelog cluster drive format file");
     let serve = "serve --config config --kafka-listen 127.0.0.1:0 --http-listen 127.0.0.1:0";
     let dev = "dev --kafka-port 0 --http-port 0";
     for (variables, command, expected) in [

@@ -175,6 +175,15 @@ impl Row {
 
     /// The parser accepts any quotes. Stray ones are harmless only after the key and within one line, as in a field with JSON.
     fn check_quotes(&self, field: &str) -> Result<(), String> {
+        if self.field <= self.key_field
+            && field.starts_with(' ')
+            && field.trim_start().starts_with(QUOTE)
+        {
+            return Err(format!(
+                "has a space before the quote of field {}, which CSV does not allow; remove the space",
+                self.field
+            ));
+        }
         let Some(opened) = field.strip_prefix(QUOTE) else {
             return Ok(());
         };
@@ -254,6 +263,7 @@ mod tests {
         for (splitter, text, cause) in [
             (csv(1), "\"a,b\"", "does not contain the separator"),
             (csv(3), "a,b", "has no field 3"),
+            (csv(2), "a, \"b, c\"", "space before the quote of field 2"),
             (csv(1), "\"Big\" Ann,1", "field 1 that begins with a quote"),
             (csv(1), "a,\"open\nb,2", "field 2 that begins with a quote"),
             (
