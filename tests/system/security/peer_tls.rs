@@ -233,8 +233,9 @@ fn only_a_broker_with_a_valid_certificate_and_its_own_session_can_join() {
     first.set_argument("--peer-tls", "required");
     first.set_argument("--peer-tls-ca-file", authority.ca_file().to_str().unwrap());
     first.restart().unwrap();
-    turn_off(&mut second);
-    assert_start_fails(&mut second, "requires TLS");
+    let mut plaintext = joining(&authority, "--zone", "b");
+    turn_off(&mut plaintext);
+    assert_start_fails(&mut plaintext, "requires TLS");
 
     for port in [port, port + 1] {
         for identity in [None, Some(foreign.issue("broker").unwrap())] {
