@@ -80,7 +80,8 @@ fn tls_1_2(authority: &Authority) -> Access {
 #[test]
 fn every_listener_follows_the_mode() {
     let authority = Authority::new().unwrap();
-    let mut broker = new_broker(&authority, &authority.issue("broker").unwrap());
+    let identity = authority.issue("broker").unwrap();
+    let mut broker = new_broker(&authority, &identity);
     let mut addresses = free_ports::<3>()
         .unwrap()
         .map(|port| format!("127.0.0.1:{port}"))
@@ -101,6 +102,12 @@ fn every_listener_follows_the_mode() {
     ] {
         broker.kill9().unwrap();
         broker.set_argument("--tls", mode);
+        if mode == "off" {
+            broker.set_argument("--tls-certificate-file", "");
+            broker.set_argument("--tls-key-file", "");
+        } else {
+            set_identity(&mut broker, &identity);
+        }
         broker.access = clients[usize::from(mode != "off")].clone();
         broker.restart().unwrap();
         for address in &addresses {
