@@ -88,7 +88,7 @@ def key_order():
     header("messages per second", "unordered", "ordered", "ratio")
     for keys, record_bytes in ((100, 1_000), (10_000, 1_000), (1_000_000, 1_000), (10_000, 100)):
         records, rates = 30_000 if ARGUMENTS.quick else 300_000, []
-        for settings in ({}, KEY_ORDER):
+        for settings in ({"corelog.order": "none"}, KEY_ORDER):
             with start_corelog(zones=ARGUMENTS.zones) as corelog:
                 corelog.call("topics", name="load", partitions=queues.PARTITIONS, settings=settings)
                 load(corelog.bootstrap, "publish", records=records, keys=keys, record_bytes=record_bytes)

@@ -131,8 +131,7 @@ fn wait_until_copied(source: &Fixture, target: &Fixture) {
 /// The committed messages of a topic, without the fields that differ between clusters.
 fn read(fixture: &Fixture, topic: &str, count: usize) -> Vec<Value> {
     let group = format!("reader-{topic}");
-    let settings =
-        json!({ "share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed" });
+    let settings = json!({ "share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed", "corelog.order": "none" });
     fixture.call(
         "PATCH",
         &format!("/v1/groups/{group}/settings"),

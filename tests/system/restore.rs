@@ -901,7 +901,7 @@ fn aborted_records_stay_hidden_in_the_remote_tier_and_after_a_restore() {
         |partition| partition["remote"]["local_start_offset"] == 12,
     );
     let committed_offsets = |fixture: &Fixture, count| {
-        let settings = json!({ "settings": { "share.isolation.level": "read_committed" } });
+        let settings = json!({ "settings": { "share.isolation.level": "read_committed", "corelog.order": "none" } });
         fixture.call("PATCH", "/v1/groups/readers/settings", &settings);
         let messages = fixture.lease("readers", "events", count);
         Vec::from_iter(

@@ -102,7 +102,7 @@ fn settlements_on_a_full_disk_succeed_or_can_be_repeated() {
     let mut fixture = Fixture {
         cluster: TestCluster::standalone(disk.start_broker()),
     };
-    fixture.create_topic("jobs", 1, json!({}));
+    fixture.create_topic("jobs", 1, json!({ "corelog.order": "none" }));
     fixture.publish("jobs", &[("key", "done")]);
     fixture.publish("jobs", &[("key", "failed"); 500]);
     let leased = fixture.lease("workers", "jobs", 501);

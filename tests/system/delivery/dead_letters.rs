@@ -23,6 +23,7 @@ fn dead_letters_wait_while_their_topic_is_deleted_or_over_quota() {
     let group = Group::create(&fixture, "a", 1, "none");
     group.fail(0..1);
     group.wait_listed(1);
+    fixture.post(&group.path("dead-letters:discard"), json!({ "topic": "a" }));
     fixture.call("DELETE", "/v1/topics/a.a.dlq", &Value::Null);
     group.fail(1..2);
     assert_eq!(numbers(&group.wait_listed(1)), [1]);
