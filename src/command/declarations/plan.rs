@@ -65,6 +65,8 @@ pub enum Stage {
     RemovedDenials,
     RemovedSettings,
     RemovedTopics,
+    /// A topic with dead letters can be deleted only after their source.
+    RemovedDeadLetters,
     RemovedTenants,
     /// A new password or role may lock the caller out.
     Caller,
@@ -80,6 +82,8 @@ pub struct Step<'a> {
     pub changes: BTreeMap<String, Change>,
     /// What the brokers say that the step gives up.
     pub preview: ChangePreview,
+    /// Whether the step deletes a topic that has dead letters to redrive.
+    pub has_dead_letters: bool,
 }
 
 impl Step<'_> {
@@ -134,6 +138,7 @@ impl Step<'_> {
             (Item::User(_), false) if !self.weakens_user() => Stage::Users,
             (Item::User(_), _) => Stage::RemovedUsers,
             (Item::Topic(_), false) => Stage::Topics,
+            (Item::Topic(_), true) if self.has_dead_letters => Stage::RemovedDeadLetters,
             (Item::Topic(_), true) => Stage::RemovedTopics,
             (Item::Group(_), false) => Stage::Groups,
             (Item::Group(_), true) => Stage::RemovedSettings,
@@ -184,6 +189,7 @@ pub fn changes<'a>(declared: &'a Declarations, live: &Declarations) -> Vec<Step<
             entry,
             changes: differences(entry, current),
             preview: ChangePreview::default(),
+            has_dead_letters: false,
         }
     };
     let entries = declared.entries.iter();
@@ -313,6 +319,7 @@ pub fn deletions<'a>(
             _ => differences(&Entry::default(), Some(entry)),
         },
         preview: ChangePreview::default(),
+        has_dead_letters: false,
     };
     let entries = live.entries.iter();
     let deleted = entries.filter(|(object, entry)| is_deleted(object, entry));

@@ -19,7 +19,7 @@ use super::model::{
     reject,
 };
 use super::parallel::try_map;
-use super::plan::{Action, Change, PASSWORD, Step};
+use super::plan::{Action, Change, PASSWORD, Stage, Step};
 use super::requests::{Session, alteration, change_group, creation};
 use crate::command::confirmation;
 use crate::failure::Failure;
@@ -59,11 +59,13 @@ struct Preview<'a> {
     live: &'a Declarations,
     /// Whether earlier steps change limits, by which the brokers would judge the topics.
     changes_limits: bool,
+    /// Whether the plan deletes several topics, so that one may be the source of the dead letters in another.
+    deletes_topics: bool,
     /// The defaults of topic settings that earlier steps change.
     new_defaults: BTreeMap<String, String>,
 }
 
-/// Returns the steps that have an effect, or fails with all refusals.
+/// Returns the steps that have an effect in the order of their stages, or fails with all refusals.
 pub fn preview<'a>(
     session: &Session,
     live: &Declarations,
@@ -81,6 +83,11 @@ pub fn preview<'a>(
         session,
         live,
         changes_limits: steps.iter().any(|step| is_for_operators(step.object)),
+        deletes_topics: steps
+            .iter()
+            .filter(|step| step.stage("") == Stage::RemovedTopics)
+            .count()
+            > 1,
         new_defaults: new_defaults.collect(),
     };
     let outcomes = try_map(steps, |step| {
@@ -93,11 +100,9 @@ pub fn preview<'a>(
     })?;
     let errors = outcomes.iter().filter_map(|outcome| outcome.as_ref().err());
     reject(errors.cloned().collect())?;
-    Ok(outcomes
-        .into_iter()
-        .flatten()
-        .filter(Step::has_effect)
-        .collect())
+    let mut steps = Vec::from_iter(outcomes.into_iter().flatten().filter(Step::has_effect));
+    steps.sort_by_key(|step| step.stage(&session.caller.user));
+    Ok(steps)
 }
 
 fn is_for_operators(object: &Object) -> bool {
@@ -133,7 +138,15 @@ impl Preview<'_> {
             | Object::InTenant(_, Item::Tenant | Item::Quotas) => {}
         }
         if let Some(operation) = self.counted_operation(step).map_err(Objection::Failed)? {
-            step.preview = confirmation::preview(&self.session.brokers, &operation)?;
+            match confirmation::preview(&self.session.brokers, &operation) {
+                // It is previewed again once the other topics are gone.
+                Err(AdminError::Rejected(problem))
+                    if self.deletes_topics && problem.kind == "topic_has_dead_letters" =>
+                {
+                    step.has_dead_letters = true;
+                }
+                preview => step.preview = preview?,
+            }
         }
         Ok(())
     }
@@ -326,6 +339,7 @@ pub fn recheck<'a>(
     );
     let dependent = steps.iter().filter(|step| match step.object {
         Object::InTenant(_, Item::Group(_)) => changed_topics,
+        _ if step.has_dead_letters => true,
         _ => changed_limits && changes_topic(step) && step.changes.contains_key(PARTITIONS),
     });
     let dependent = Vec::from_iter(dependent.cloned());

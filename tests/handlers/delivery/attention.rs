@@ -59,6 +59,8 @@ fn failures_are_listed_until_their_remedy_is_applied() {
             preview.to_string().contains(warning) && !preview.to_string().contains("no group")
         },
     );
+    let stored = json!({ "offsets": [{ "partition": 0, "offset": 1 }] });
+    fixture.post(&format!("{path}/messages:delete"), stored);
     fixture.call("DELETE", &path, &Value::Null);
     let redrive = json!({ "topic": "ordered" });
     let (_, problem) = fixture.request("POST", "/v1/groups/g/redrives", &redrive);

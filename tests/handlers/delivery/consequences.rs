@@ -118,7 +118,7 @@ fn deletion_reset_and_purge_name_the_work_that_they_would_discard() {
 #[test]
 fn dead_letters_of_a_group_without_lag_are_named() {
     let fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, json!({}));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "none" }));
     fixture.publish("t", &[("a", "poison")]);
     fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "invalid");
     wait::until("the dead letter is stored", || {

@@ -1,5 +1,6 @@
 //! The questions that commands and `apply` ask before they give up work.
 
+use corelog_harness::wait;
 use serde_json::json;
 
 use super::Fixture;
@@ -39,6 +40,21 @@ fn apply_asks_about_what_only_its_steps_together_give_up() {
     let both = apply(r#"topics.t.corelog.order = "none"\ngroups.g = {}"#);
     assert_prints(fixture, &both, 1, "changes from key to none");
     assert_eq!(fixture.get("/v1/groups/g/settings")["settings"], own);
+}
+
+#[test]
+fn apply_prunes_a_source_before_its_dead_letters() {
+    let fixture = &Fixture::standalone();
+    fixture.create_topic("t", 1, json!({}));
+    fixture.publish("t", &[("a", "poison")]);
+    fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "invalid");
+    wait::until("the dead letter is stored", || {
+        fixture.get("/v1/groups/g/dead-letters?topic=t")["dead_letters"][0].is_object()
+    });
+    let prune = format!("{} --prune", apply("topics = {}"));
+    assert_prints(fixture, &prune, 1, "1 dead letter");
+    assert_prints(fixture, &format!("{prune} --yes"), 0, "applied 2 changes");
+    assert_eq!(fixture.get("/v1/topics")["topics"], json!([]));
 }
 
 #[test]
