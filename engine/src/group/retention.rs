@@ -61,7 +61,14 @@ impl Group {
 
     /// Finds out whether the group is abandoned, and removes what has expired.
     pub(super) fn review(&mut self, image: &Image, ctx: &mut Context<'_>) {
-        if ctx.now.monotonic < self.next_review || !self.is_settled() {
+        if ctx.now.monotonic < self.next_review {
+            return;
+        }
+        if !self.is_settled() {
+            // A transaction can stay open for long. Everything else settles within seconds.
+            if self.phase == Phase::Empty && self.pending_offsets.is_unstable(None) {
+                self.next_review = ctx.now.monotonic.plus_ms(*REVIEW_INTERVAL_MS.end());
+            }
             return;
         }
         self.maintain_subscriptions(image, ctx);

@@ -193,7 +193,7 @@ fn members_and_then_the_group_expire() {
         harness.commit("g", Some(&at_epoch("b", 3)), 1),
         Err(Rejection::UnknownMember)
     );
-    harness.advance_ms(3_600_000);
+    harness.advance_ms(harness.settings.abandoned_after_ms + 3_600_000);
     assert_eq!(harness.coordinator.size(), (0, 0));
 }
 
@@ -209,8 +209,11 @@ fn responses_wait_for_the_record() {
     );
     let joined = harness.send("g", GroupAction::MemberHeartbeat(consumer("b", 0).into()));
     assert!(harness.is_waiting(left));
-    harness.commit_one();
-    assert!(!harness.is_waiting(left) && harness.is_waiting(joined));
+    // The record without the member is followed by the two changes of the subscription.
+    for _ in 0..3 {
+        harness.commit_one();
+        assert!(!harness.is_waiting(left) && harness.is_waiting(joined));
+    }
     harness.fail_one(Rejection::Overloaded);
     assert_eq!(harness.rejection(joined), Rejection::CoordinatorUnavailable);
     let retried = harness.send("g", GroupAction::MemberHeartbeat(consumer("b", 0).into()));
