@@ -76,23 +76,24 @@ await run(async ({ page, api, open, follow, see, click, fill, button, dialog, su
   await see("the keys of 2 dead letters", dialog);
   await click("Cancel", dialog);
 
-  // Neither change deletes a message now, but each ends the wait for groups.
-  const ending = "will no longer wait for groups";
+  // A longer retention keeps the wait for groups. The other changes delete no message now, but each ends the wait.
+  const ending = "no longer waits for the messages that groups have not finished";
   await open("topic", { topic: "jobs", tab: "settings" });
   await click("Change retention.ms");
   await fill("Value", "7d");
-  await click("Save");
-  await see(ending, dialog);
-  await submit("Save anyway");
-  await api("PATCH", "topics/jobs", { settings: { "corelog.retention.wait": "true" } });
-  await page.reload();
-  await click("Change retention.ms");
-  await fill("Value", "8d");
   await submit("Save");
-  await see("8d");
+  await see("7d");
   await click("Change corelog.retention.wait");
-  await dialog.getByRole("checkbox").check();
+  await dialog.getByRole("combobox").selectOption("false");
   await click("Save");
   await see(ending, dialog);
   assert.equal((await settings("jobs"))["corelog.retention.wait"], "true");
+  await api("POST", "topics", { name: "logs", partitions: 1 });
+  await open("topic", { topic: "logs", tab: "settings" });
+  await click("Change retention.ms");
+  await fill("Value", "12h");
+  await click("Save");
+  await see(ending, dialog);
+  await submit("Save anyway");
+  assert.equal((await settings("logs"))["retention.ms"], "43200000");
 });
