@@ -487,7 +487,7 @@ impl ClusterHealth {
                 only,
                 "with corrupt records that cannot be read, and no other replica",
                 AttentionSeverity::Critical,
-                "the broker's log names the file; restore it from a backup, or give up its records with `corelog topic delete-records`; then replace the disk",
+                "the broker's log names the file; restore it from a backup, or accept the loss with `corelog log accept-loss` (docs/recovery.md); then replace the disk",
             ),
             (
                 replicated,

@@ -85,7 +85,7 @@ fn outputs_with_the_headers_of_one_input_are_no_duplicates() {
     fixture.create_topic(
         "out",
         1,
-        json!({ "corelog.deduplication.window.ms": "300000" }),
+        json!({ "corelog.order": "key", "corelog.deduplication.window.ms": "300000" }),
     );
     fixture.publish("in", &[("k", "order")]);
     let input = fixture.get("/v1/topics/in/partitions/0/messages/0");

@@ -196,7 +196,7 @@ fn only_dead_letters_outlive_a_purge() {
 #[test]
 fn dead_letter_in_an_earlier_topic_is_not_silently_done() {
     let fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, json!({}));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "none" }));
     fixture.create_topic("failures", 1, json!({}));
     fixture.publish("t", &[("a", "1")]);
     fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "invalid");
@@ -236,6 +236,8 @@ fn redrive_is_offered_only_while_the_dead_letter_exists() {
     let offsets = json!({ "offsets": [{ "partition": 0, "offset": 1 }] });
     fixture.post(&format!("/v1/topics/{topic}/messages:delete"), offsets);
     expect_redrives([false, true, false, true]);
+    let offsets = json!({ "offsets": [{ "partition": 0, "offset": 2 }] });
+    fixture.post(&format!("/v1/topics/{topic}/messages:delete"), offsets);
     fixture.call("DELETE", &format!("/v1/topics/{topic}"), &Value::Null);
     expect_redrives([false; 4]);
 }
@@ -342,7 +344,7 @@ fn trace_starts_with_the_unfinished_messages_of_a_key() {
 #[test]
 fn trace_of_many_pages_searches_the_dead_letters_once() {
     let fixture = Fixture::standalone();
-    fixture.create_topic("t", 2, json!({}));
+    fixture.create_topic("t", 2, json!({ "corelog.order": "none" }));
     let publish = |partition: u32, key: &str, payload: &str, count: usize| {
         let message = json!({ "partition": partition, "message_key": key, "payload": payload });
         fixture.publish_json("t", json!(vec![message; count]));
@@ -458,6 +460,8 @@ fn each_group_and_dead_letter_topic_is_authorized() {
     secured.create_user("shop", "owner", "admin");
     secured.create_user("shop", "support", "user");
     secured.create_topic("owner", "t", 1);
+    let unordered = json!({ "settings": { "corelog.order": "none" } });
+    secured.call("owner", "PATCH", "/v1/topics/t", &unordered);
     let post = |path: &str, body| secured.call("owner", "POST", &format!("/v1/{path}"), &body);
     post(
         "topics/t/messages:publish",
