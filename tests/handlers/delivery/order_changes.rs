@@ -90,7 +90,7 @@ fn order_is_not_changed_while_a_key_is_paused_or_has_a_lane() {
 #[test]
 fn topic_does_not_start_to_pause_while_dead_letters_wait_for_a_redrive() {
     let fixture = Fixture::zones();
-    fixture.create_topic("t", 1, json!({}));
+    fixture.create_topic("t", 1, json!({ ORDER: "none" }));
     dead_letter(&fixture, &[Some("a"), Some("b"), Some("c"), None]);
     let remedy = "corelog dlq discard";
     assert_refused(
@@ -154,12 +154,11 @@ fn kafka_clients_are_refused_too() {
         }],
         ..IncrementalAlterConfigsRequest::default()
     };
-    // Omitting the order resets it.
     let replacing = AlterConfigsRequest {
         resources: vec![AlterConfigsResource {
             resource_type: TOPIC_RESOURCE,
             resource_name: "t".into(),
-            configs: Vec::new(),
+            configs: vec![AlterableConfig { name: ORDER.into(), value: Some("none".into()) }],
         }],
         validate_only: false,
     };
@@ -182,6 +181,7 @@ fn refusal_names_only_a_group_that_the_user_may_describe() {
     secured.create_user("shop", "tuner", "user");
     secured.allow("shop", "tuner", "alter_configs", "topic", "t");
     secured.create_topic("owner", "t", 1);
+    secured.call("owner", "PATCH", "/v1/topics/t", &json!({ "settings": { ORDER: "none" } }));
     let post = |path: &str, body| secured.call("owner", "POST", &format!("/v1/{path}"), &body);
     post(
         "topics/t/messages:publish",

@@ -30,7 +30,7 @@ fn leader(fixture: &Fixture, topic: &str) -> u64 {
 #[test]
 fn racing_workers_share_one_subscription_that_follows_its_source() {
     let fixture = Fixture::zones();
-    fixture.create_topic("orders", 1, json!({}));
+    fixture.create_topic("orders", 1, json!({ "corelog.order": "none" }));
     // A leader change can lose the response to a fetch. Its message then stays leased, and the worker needs another.
     fixture.publish("orders", &[("key", "first"); 256]);
     let receive = |payload: &str| {

@@ -66,7 +66,7 @@ fn order_is_refused_while_it_would_strand_a_dead_letter() {
     let fixture = &Fixture::standalone();
     run(
         fixture,
-        "corelog topic create t
+        "corelog topic create t -c corelog.order=none
         corelog publish t -K : a:1
         corelog consume t -g g --share --from earliest -n 1 --exec 'exit 65'",
     );
@@ -369,7 +369,7 @@ fn pending_dead_letters_are_reported_and_a_former_topic_is_read() {
         fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "invalid");
     };
     let list = |flags: &str| run_json(fixture, &format!("dlq list g -t t {flags}"));
-    fixture.create_topic("t", 1, json!({}));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "none" }));
     fail("former");
     wait::until("the dead letter is stored", || list("").len() == 1);
     assert_eq!(
@@ -402,7 +402,7 @@ fn pending_dead_letters_are_reported_and_a_former_topic_is_read() {
 #[test]
 fn waiting_for_a_redrive_without_workers_explains_the_stall() {
     let fixture = &Fixture::standalone();
-    fixture.create_topic("t", 1, json!({}));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "none" }));
     // More dead letters than a redrive queues without workers.
     for _ in 0..2 {
         fixture.publish("t", &[("k", "0"); 550]);
