@@ -11,34 +11,10 @@ use alloc::format;
 
 use corelog_base::ids::TopicId;
 use corelog_base::rejection::{DetailedRejection, Rejection};
-use minicbor::{Decode, Encode};
 
 use crate::settings::{AfterLastAttempt, Contract};
-use crate::share::{Subscription, SubscriptionKind};
+use crate::share::{DefaultOrder, Subscription, SubscriptionKind};
 use crate::{FeatureLevel, GroupConfig, Image, Setting, Topic, TopicSettings};
-
-/// The order of a subscription for which neither the group nor the topic sets one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
-#[cbor(index_only)]
-pub enum DefaultOrder {
-    /// That of Kafka's share consumers, and of the groups from before [`FeatureLevel::V0_3`].
-    #[default]
-    #[n(0)]
-    Unordered,
-    /// The order of each key within its partition.
-    #[n(1)]
-    Key,
-    /// Like [`Self::Key`], until the first fetch decides. A reset or a redrive has created the subscription.
-    #[n(2)]
-    Undecided,
-}
-
-impl DefaultOrder {
-    /// Whether this is [`Self::Unordered`], which is not encoded.
-    pub fn is_unordered(&self) -> bool {
-        *self == Self::Unordered
-    }
-}
 
 /// Where the order of a subscription comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

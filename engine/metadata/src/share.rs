@@ -12,7 +12,6 @@ use minicbor::{Decode, Encode};
 
 use crate::{Isolation, STRING_BYTES_MAX};
 
-pub use crate::order::{DefaultOrder, GroupOrder, OrderSource};
 pub use crate::settings::Contract;
 
 /// Maximum subscriptions to one topic.
@@ -125,6 +124,29 @@ pub enum SubscriptionKind {
     /// None. The retry log is the dead-letter outbox of a consumer group.
     #[n(2)]
     Consumer,
+}
+
+/// The order of a subscription for which neither the group nor the topic sets one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+#[cbor(index_only)]
+pub enum DefaultOrder {
+    /// That of Kafka's share consumers, and of the groups from before [`crate::FeatureLevel::V0_3`].
+    #[default]
+    #[n(0)]
+    Unordered,
+    /// The order of each key within its partition.
+    #[n(1)]
+    Key,
+    /// Like [`Self::Key`], until the first fetch decides. A reset or a redrive has created the subscription.
+    #[n(2)]
+    Undecided,
+}
+
+impl DefaultOrder {
+    /// Whether this is [`Self::Unordered`], which is not encoded.
+    pub fn is_unordered(&self) -> bool {
+        *self == Self::Unordered
+    }
 }
 
 /// The random id of a redrive.

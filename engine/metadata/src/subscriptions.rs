@@ -20,8 +20,9 @@ use corelog_base::rejection::{DetailedRejection, Rejection};
 use super::topic_name::{dead_letter_names, retry_topic_name};
 use super::{GroupConfig, GroupConfigChange, Image, STRING_BYTES_MAX, Topic, TopicSettings};
 use crate::image::SubscriptionIndex;
+use crate::order::OrderSource;
 use crate::settings::OnGap;
-use crate::share::{OrderSource, RetryPolicy, Subscription, SubscriptionKind};
+use crate::share::{RetryPolicy, Subscription, SubscriptionKind};
 use crate::tenant::Quota;
 
 pub use crate::share::TOPIC_SUBSCRIPTIONS_MAX;

@@ -41,6 +41,7 @@ mod delivery;
 mod partition;
 
 pub use context::*;
+pub use corelog_metadata::order::GroupOrder;
 pub use corelog_metadata::share::*;
 pub use dead_letters::*;
 pub use inspection::*;

@@ -16,6 +16,8 @@ use super::Fixture;
 fn workers_receive_only_the_records_of_their_isolation_level() {
     let fixture = Fixture::standalone();
     create_sparse_topic(&fixture, "prices");
+    let unordered = json!({ "settings": { "corelog.order": "none" } });
+    fixture.call("PATCH", "/v1/topics/prices", &unordered);
     let settings = json!({ "settings": { "share.isolation.level": "read_uncommitted" } });
     fixture.call("PATCH", "/v1/groups/uncommitted/settings", &settings);
     for (group, expected) in [

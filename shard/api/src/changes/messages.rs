@@ -81,7 +81,7 @@ impl Subject {
         service.topics().alter(change).await
     }
 
-    pub(super) fn scope<'a>(&'a self, group: Option<&'a str>) -> Scope<'a> {
+    pub(super) fn scope_of<'a>(&'a self, group: Option<&'a str>) -> Scope<'a> {
         let topic = Some(self.given_name.as_str());
         Scope { topic, group }
     }

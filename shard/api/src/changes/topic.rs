@@ -41,7 +41,7 @@ pub(super) async fn of_deletion(
 fn add_deleted(topic: &Subject, deleted: DeletionPreview, report: &mut Report) {
     if let Some(text) = deleted.warning {
         let count = (deleted.unavailable_partitions == 0).then_some(deleted.messages);
-        report.add(Delete, topic.scope(None), count, text);
+        report.add(Delete, topic.scope_of(None), count, text);
     }
 }
 
@@ -153,7 +153,7 @@ impl TopicPreview<'_> {
                 "group {group:.80} has not processed up to {} of topic {name}, {fate}",
                 counted(messages, "message")
             );
-            let scope = self.topic.scope(Some(group));
+            let scope = self.topic.scope_of(Some(group));
             self.report.add(Unprotect, scope, Some(*messages), text);
         }
         if !backlogs.is_complete && messages::may_have_messages(self.context, self.topic).await {
@@ -161,7 +161,7 @@ impl TopicPreview<'_> {
                 "groups that could not be checked may not have processed messages of topic {name}, {fate}"
             );
             self.report
-                .add(Unprotect, self.topic.scope(None), None, text);
+                .add(Unprotect, self.topic.scope_of(None), None, text);
         }
     }
 
@@ -239,7 +239,7 @@ impl TopicPreview<'_> {
                 counted(count, "dead letter"),
                 topic.given_name
             );
-            let scope = topic.scope(Some(&group));
+            let scope = topic.scope_of(Some(&group));
             self.report.add(Unprotect, scope, Some(count), text);
         }
     }
@@ -262,7 +262,7 @@ impl TopicPreview<'_> {
                 "topic {} no longer receives the records of its source that were not copied yet; `corelog mirror switchover` waits for them",
                 self.topic.given_name
             );
-            self.report.add(Skip, self.topic.scope(None), None, text);
+            self.report.add(Skip, self.topic.scope_of(None), None, text);
         }
     }
 
@@ -291,14 +291,14 @@ impl TopicPreview<'_> {
                  {group:.80} has not processed; let it catch up first, {REMEDY}",
                 counted(messages, "message")
             );
-            advise(self.topic.scope(Some(group)), Some(*messages), text);
+            advise(self.topic.scope_of(Some(group)), Some(*messages), text);
         }
         if !backlogs.is_complete && messages::may_have_messages(self.context, self.topic).await {
             let text = format!(
                 "keys of topic {name} move to the new partitions, and can be overtaken in groups that could not be checked; \
                  let those catch up first, {REMEDY}"
             );
-            advise(self.topic.scope(None), None, text);
+            advise(self.topic.scope_of(None), None, text);
         }
     }
 }

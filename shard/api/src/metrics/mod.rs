@@ -9,6 +9,7 @@
 //! 4. A sum over the cores is omitted unless all have responded. Prometheus would take a smaller sum for a reset.
 
 pub mod alerts;
+pub mod service;
 pub mod attention;
 mod authentication;
 mod compaction;

@@ -18,7 +18,7 @@ pub use self::http::ConsoleFiles;
 use crate::authentication::{Session, Sessions, sweep_sessions};
 use crate::connection_limit::{ConnectionLimit, Protocol};
 use crate::counters::Counter;
-use crate::metrics::alerts;
+use crate::metrics::service::watch_alerts;
 use crate::shard::Shard;
 use crate::{forwarded, tls};
 
@@ -41,7 +41,7 @@ impl Connections {
         let sessions = Rc::new(Sessions::new());
         spawn_local(sweep_sessions(Rc::clone(shard), Rc::clone(&sessions))).detach();
         if shard.core().get() == 0 {
-            spawn_local(alerts::evaluate_forever(Rc::clone(shard))).detach();
+            spawn_local(watch_alerts(Rc::clone(shard))).detach();
         }
         Rc::new(Self {
             shard: Rc::clone(shard),

@@ -7,7 +7,6 @@
 //! 3. Neither a quota nor the disk level applies to an operation.
 
 pub mod fetch;
-mod order_change;
 mod retry;
 pub mod subscriptions;
 pub mod workers;

@@ -1,5 +1,6 @@
 //! Topic administration. Each operation returns after every core of this broker has applied it.
 
+mod order_change;
 pub mod partitions;
 mod schemas;
 mod stored_keys;
@@ -260,7 +261,7 @@ impl Topics<'_> {
             self.service.pace_metadata_change().await?;
             let stored_keys = Box::pin(self.stored_keys(&change)).await?;
             change.stored_keys = stored_keys;
-            Box::pin(self.service.share_groups().check_topic_order(&change)).await?;
+            Box::pin(self.check_topic_order(&change)).await?;
             let message = |reply| ToSupport::AlterTopic(change, reply);
             self.service
                 .shard

@@ -44,7 +44,7 @@ impl Previewed<'_> {
     fn summary(&self) -> Value {
         let consequences = self.answer["consequences"].as_array().unwrap();
         assert_eq!(consequences.is_empty(), self.answer["warning"].is_null());
-        let entry = |it: &Value| json!([it["kind"], it["group"], it["count"]]);
+        let entry = |found: &Value| json!([found["kind"], found["group"], found["count"]]);
         consequences.iter().map(entry).collect()
     }
 
@@ -326,14 +326,14 @@ fn every_setting_asks_or_costs_a_group_nothing() {
     fixture.cluster.clock.advance(Duration::from_secs(120));
     let of_topic = Setting::ALL
         .iter()
-        .map(|it| (TOPIC, it.name(), it.domain()));
+        .map(|setting| (TOPIC, setting.name(), setting.domain()));
     let of_group = GroupSetting::ALL
         .iter()
-        .map(|it| (SETTINGS, it.name(), it.domain()));
+        .map(|setting| (SETTINGS, setting.name(), setting.domain()));
     let config = "/v1/cluster/config";
     let of_cluster = ClusterSetting::ALL
         .iter()
-        .map(|it| (config, it.name(), it.domain()));
+        .map(|setting| (config, setting.name(), setting.domain()));
     let mut asking = BTreeSet::new();
     for (path, name, domain) in of_topic.chain(of_group).chain(of_cluster) {
         let stored = fixture.get(path)["settings"][name].clone();

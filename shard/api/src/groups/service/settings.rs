@@ -155,7 +155,7 @@ impl GroupSettings<'_> {
                 self.service.authorize_topic(TopicAccess::Read, source)?;
             }
         }
-        Box::pin(self.service.share_groups().check_group_order(&change)).await?;
+        Box::pin(self.service.topics().check_group_order(&change)).await?;
         if validate_only {
             self.service.pace_metadata_change().await?;
             return self

@@ -11,7 +11,6 @@ mod rules;
 mod tests;
 
 use std::collections::{BTreeMap, VecDeque};
-use std::rc::Rc;
 use std::time::Duration;
 
 use corelog_engine::health::{ALERTS_MAX, Alert, ClusterView};
@@ -30,13 +29,13 @@ const INTERVAL_S: u32 = 30;
 /// The most subjects for which one rule is reported.
 const SUBJECTS_MAX: usize = 5;
 
-/// Keeps [`Shard::alerts`] up to date.
-pub(crate) async fn evaluate_forever(shard: Rc<Shard>) {
+/// Keeps [`Shard::alerts`] up to date with the metrics that `service` can read.
+pub(super) async fn evaluate_forever(shard: &Shard, service: impl Fn() -> Service) {
     let mut evaluator = Evaluator::default();
     loop {
         sleep(Duration::from_secs(INTERVAL_S.into())).await;
         // Without metadata there are no metrics, and the health of the cluster says why.
-        let Ok(snapshot) = Snapshot::collect(&Service::for_broker(&shard)).await else {
+        let Ok(snapshot) = Snapshot::collect(&service()).await else {
             continue;
         };
         let evaluate = move || {

@@ -18,7 +18,7 @@ use corelog_net::text::counted;
 use corelog_runtime::timeout;
 use corelog_tuning::quantity::Unit;
 
-use super::ShareGroups;
+use super::Topics;
 use crate::dead_letters::service::waiting::{Count, ask_as_broker};
 use crate::mesh::ToSupport;
 use crate::service::routing::{IN_FLIGHT_REQUESTS_MAX, fan_out};
@@ -112,7 +112,7 @@ impl Reordered {
     }
 }
 
-impl ShareGroups<'_> {
+impl Topics<'_> {
     /// Checks an authorized change of a topic against the state of its share groups.
     pub(crate) async fn check_topic_order(
         self,
