@@ -888,13 +888,12 @@ impl Support {
             let has_changes = !records.is_empty();
             Ok((records, (plan, has_changes)))
         });
-        let (index, (mut plan, has_changes)) = result.await.map_err(to_rejection)?;
+        let (index, (plan, has_changes)) = result.await.map_err(to_rejection)?;
         if has_changes {
             self.distribution.wait_until_applied(index).await;
         } else {
-            let withheld = std::mem::take(&mut plan.withheld);
             self.control
-                .check_size(withheld)
+                .check_size(plan.withheld.clone())
                 .await
                 .map_err(to_rejection)?;
         }
