@@ -334,11 +334,13 @@ fn all_scenario_variants_pass() {
     assert!(coverage.contains("repair of a compacted log"));
 }
 
+/// Further seeds run while a situation is missing.
 #[test]
 fn groups_lose_nothing_over_weeks() {
+    const SEEDS_MAX: u64 = 30;
     let weeks = scenarios::all().filter(|scenario| scenario.name.starts_with("weeks-"));
     let workloads = Vec::from_iter(weeks.flat_map(Scenario::workloads));
-    let reached = sweep(&workloads, scaled(60));
+    let mut coverage = Coverage::default();
     let mut missing = vec![
         "group that gives way",
         "unread messages beyond the retention of offsets",
@@ -346,7 +348,12 @@ fn groups_lose_nothing_over_weeks() {
         "publish refused for held data",
         "stall for disk space",
     ];
-    missing.retain(|situation| !reached.contains(situation));
+    for seed in 1..=SEEDS_MAX {
+        if seed <= scaled(SEEDS_MAX) || !missing.is_empty() {
+            coverage.add(&workloads, seed..=seed);
+            missing.retain(|situation| !coverage.situations.contains(situation));
+        }
+    }
     assert!(missing.is_empty(), "no run reached {missing:?}");
 }
 

@@ -1,4 +1,4 @@
-//! Gives each broker a drive of a few hundred kilobytes, and reports its free space as a broker's support thread does.
+//! Gives each broker a drive with room for a few hundred kilobytes, and reports its free space as a broker's support thread does.
 //!
 //! A drive has the committed batches of its replicas from their log starts. Segments are far larger than these drives, so the
 //! files themselves would never shrink.
@@ -16,13 +16,16 @@ use corelog_engine::time::Monotonic;
 use crate::cluster::world::World;
 use crate::violation::CheckResult;
 
-const SMALL_BYTES: u64 = 320 << 10;
+/// The reserve is not scaled down like the rest, because a retry log needs a few messages of it whatever the size of the drive.
+const RESERVE_BYTES: u64 = 1 << 20;
+
+const SMALL_BYTES: u64 = RESERVE_BYTES + (280 << 10);
 const LARGE_BYTES: u64 = 1 << 30;
 
-/// A small drive is nearly low once it is half full.
+/// A small drive is nearly low at 160 KiB of data, low at 220 KiB and full at 280 KiB.
 const THRESHOLDS: SpaceSettings = SpaceSettings {
-    low_free_bytes: Some(100 << 10),
-    full_free_bytes: Some(40 << 10),
+    low_free_bytes: Some(RESERVE_BYTES + (60 << 10)),
+    full_free_bytes: Some(RESERVE_BYTES),
 };
 
 #[derive(Debug)]

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use corelog_engine::controller::{
     SubscriptionRequest, add_redrive, create_dead_letter_topic, set_redrive_state, subscribe,
 };
+use corelog_engine::disk::DiskLevel;
 use corelog_engine::ids::{Offset, PartitionId, PartitionIndex, TopicId};
 use corelog_engine::request::{Request, Response};
 use corelog_engine::share::{
@@ -185,12 +186,18 @@ impl Workers {
         site.run_for_ms(1)
     }
 
-    /// Repairs the workers, and checks that they get every message that they have not processed. The drives stay as they are, so
-    /// only the remedies and the time that passes can free space.
+    /// Repairs the workers, and checks that they get every message that they have not processed. Only the remedies and the
+    /// time that passes free space, unless a drive stays full. New dead letters then wait for room, which the operator must add.
     pub fn finish(&mut self, site: &mut Site) -> CheckResult {
-        const ROUNDS_MAX: u32 = 20;
+        const DAYS_MAX: u32 = 20;
+        // Closed dead letters expire after two weeks.
+        const DAYS_BEFORE_ENLARGING: u32 = 16;
         (site.world).configure_group(self.group, "corelog.paused", "false".into());
-        for _ in 0..ROUNDS_MAX {
+        for day in 0..DAYS_MAX {
+            if day == DAYS_BEFORE_ENLARGING && site.drives.worst_level() == DiskLevel::Full {
+                site.world.trace.cover("drive that stays full");
+                site.drives.enlarge();
+            }
             self.redrive(site)?;
             self.work(Behavior::Succeeds, site)?;
             if self.first_unprocessed(site).is_none() {
