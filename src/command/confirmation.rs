@@ -73,7 +73,11 @@ impl Confirmation {
         if self.must_confirm(preview) {
             return self.ask(|| Ok(preview.warning.clone()));
         }
-        for advice in preview.consequences.iter().filter(|consequence| consequence.is_advisory) {
+        for advice in preview
+            .consequences
+            .iter()
+            .filter(|consequence| consequence.is_advisory)
+        {
             output.note(&format!("warning: {}", advice.text));
         }
         Ok(())

@@ -377,7 +377,11 @@ fn messages_of_one_response_get_an_isolated_attempt(fixture: &Fixture) {
 }
 
 fn unsent_messages_lose_no_attempt(fixture: &Fixture) {
-    fixture.create_topic("unsent", 1, json!({ "compression.type": "lz4", "corelog.order": "none" }));
+    fixture.create_topic(
+        "unsent",
+        1,
+        json!({ "compression.type": "lz4", "corelog.order": "none" }),
+    );
     Queue::open(fixture, "unsent").expect_nothing();
     let body =
         json!({ "topic": "unsent", "lease_ms": LONG_LEASE_MS, "max_wait_ms": 300_000 }).to_string();

@@ -158,7 +158,10 @@ fn kafka_clients_are_refused_too() {
         resources: vec![AlterConfigsResource {
             resource_type: TOPIC_RESOURCE,
             resource_name: "t".into(),
-            configs: vec![AlterableConfig { name: ORDER.into(), value: Some("none".into()) }],
+            configs: vec![AlterableConfig {
+                name: ORDER.into(),
+                value: Some("none".into()),
+            }],
         }],
         validate_only: false,
     };
@@ -181,7 +184,12 @@ fn refusal_names_only_a_group_that_the_user_may_describe() {
     secured.create_user("shop", "tuner", "user");
     secured.allow("shop", "tuner", "alter_configs", "topic", "t");
     secured.create_topic("owner", "t", 1);
-    secured.call("owner", "PATCH", "/v1/topics/t", &json!({ "settings": { ORDER: "none" } }));
+    secured.call(
+        "owner",
+        "PATCH",
+        "/v1/topics/t",
+        &json!({ "settings": { ORDER: "none" } }),
+    );
     let post = |path: &str, body| secured.call("owner", "POST", &format!("/v1/{path}"), &body);
     post(
         "topics/t/messages:publish",

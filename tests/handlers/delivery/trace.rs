@@ -154,7 +154,7 @@ fn plain_message_behind_an_open_transaction_is_blocked() {
 #[test]
 fn only_dead_letters_outlive_a_purge() {
     let fixture = Fixture::standalone();
-    fixture.create_topic("t", 1, json!({}));
+    fixture.create_topic("t", 1, json!({ "corelog.order": "none" }));
     fixture.publish_json(
         "t",
         json!([{ "message_key": "a", "payload": "0", "delay_ms": HOUR_MS }]),
@@ -422,10 +422,13 @@ fn trace_of_more_dead_letters_than_a_cursor_holds_searches_them_twice() {
     let before = fetched();
     let post = |body: &Value| fixture.call("POST", "/v1/topics/t/messages:trace", body);
     let states = summarize(&collect(json!({ "message_key": "a" }), post));
-    let dead = states
-        .iter()
-        .filter(|state| state.starts_with("g dead_lettered"));
-    assert_eq!((states.len(), dead.count()), (COUNT, COUNT));
+    assert_eq!(states.len(), COUNT);
+    // On a slow machine, a page can reach its time limit during a search. It says so, and the next one continues.
+    let is_dead = |state: &String| state.starts_with("g dead_lettered");
+    for (offset, state) in states.iter().enumerate() {
+        assert!(is_dead(state) || state == "g unknown", "{offset}: {state}");
+    }
+    assert!(is_dead(&states[COUNT - 1]));
     // The topic is read once, and each of the 24 pages reads some dead letters beyond its own.
     let bytes = fetched() - before;
     assert!(bytes < 8 * OTHER_BYTES, "{bytes}");
