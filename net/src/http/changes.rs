@@ -101,7 +101,10 @@ pub fn parse_change(envelope: &JsonBody) -> Result<Option<Change>, Problem> {
     };
     // A 404 would look like that of a broker that has no previews.
     let route = route(&method, path, query).map_err(|problem| {
-        let detail = problem.detail();
+        let detail = match problem.detail() {
+            "" => "no operation has this method and path",
+            detail => detail,
+        };
         Problem::invalid(format!("cannot preview {method:.16} {path:.256}: {detail}"))
     })?;
     declared_change(route, envelope)

@@ -22,7 +22,7 @@ use super::{HttpResponse, Problem};
 use crate::operations::{PagePosition, PositionPage};
 
 pub use crate::operations::dead_letters::{
-    CorrectionRequest, CountedEnds, DiscardRequest, Discarded, RedriveDescription, RedriveRequest,
+    CorrectionRequest, CountedRanges, DiscardRequest, Discarded, RedriveDescription, RedriveRequest,
 };
 pub use corelog_api::dead_letters::{EmptyRequest, RedrivePreview, RedriveScope};
 
@@ -60,7 +60,7 @@ pub fn validate_redrive(body: api::RedriveRequest) -> Result<RedriveRequest, Pro
 fn validate_scoped(
     mut selection: api::Selection,
     scope: Option<RedriveScope>,
-) -> Result<(Selection, Option<CountedEnds>), Problem> {
+) -> Result<(Selection, Option<CountedRanges>), Problem> {
     let Some(scope) = scope else {
         return Ok((Selection::validate(selection)?, None));
     };
@@ -75,11 +75,15 @@ fn validate_scoped(
             "dead_letter_topic differs from the one in scope; repeat the dry run with it",
         ));
     }
-    let end = |range: &api::ScopeRange| {
-        validate_offset(range.end_offset).map(|end| (PartitionIndex(range.partition), end))
-    };
-    let ends = scope.ranges.iter().map(end).collect::<Result<_, _>>()?;
-    Ok((Selection::validate(selection)?, Some(ends)))
+    let mut counted = CountedRanges::new();
+    for range in &scope.ranges {
+        let offsets = (
+            validate_offset(range.start_offset)?,
+            validate_offset(range.end_offset)?,
+        );
+        counted.insert(PartitionIndex(range.partition), offsets);
+    }
+    Ok((Selection::validate(selection)?, Some(counted)))
 }
 
 /// Validates the body of `dead-letters:correct`.

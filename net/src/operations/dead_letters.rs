@@ -22,8 +22,8 @@ pub struct Selection {
     pub filter: DeadLetterFilter,
 }
 
-/// The end of each partition of the dead-letter topic when its dead letters were counted. Other partitions were empty.
-pub type CountedEnds = BTreeMap<PartitionIndex, Offset>;
+/// The start and the end of each partition of the dead-letter topic when its dead letters were counted. Other partitions were empty.
+pub type CountedRanges = BTreeMap<PartitionIndex, (Offset, Offset)>;
 
 /// A validated request for a page of dead letters.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ pub struct RedriveRequest {
     /// The dead letters to redrive.
     pub selection: Selection,
     /// The limit that a dry run has returned.
-    pub counted: Option<CountedEnds>,
+    pub counted: Option<CountedRanges>,
     /// Maximum number of messages per second.
     pub rate_per_s: u32,
     /// Whether to only count them.
@@ -100,7 +100,7 @@ pub struct DiscardRequest {
     /// The dead letters to discard.
     pub selection: Selection,
     /// The limit that a dry run or an earlier page has returned.
-    pub counted: Option<CountedEnds>,
+    pub counted: Option<CountedRanges>,
     /// Where an earlier request has stopped.
     pub start: Option<PagePosition>,
     /// Whether to only count them.

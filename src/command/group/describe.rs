@@ -129,6 +129,9 @@ fn order_note(
     }: &TopicOrder,
 ) -> String {
     let source = match source {
+        Open::Known(OrderSource::Default) if order == "none" => String::from(
+            "by default, because a Kafka share consumer has started the group or it is older than 0.3.0",
+        ),
         Open::Known(OrderSource::Default) => String::from("by default"),
         source => format!("set by the {source}"),
     };

@@ -85,3 +85,17 @@ fn former_dead_letter_topic_is_kept_while_the_empty_new_one_is_deleted() {
     assert_kept(&fixture, "t.g.dlq");
     fixture.call("DELETE", "/v1/topics/new", &Value::Null);
 }
+
+#[test]
+fn discard_spares_the_dead_letters_before_its_scope() {
+    let fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({}));
+    fixture.publish("t", &[("a", "bad"), ("b", "bad")]);
+    fixture.nack("g", &fixture.lease("g", "t", 2), "permanent", "bug");
+    corelog_steps::delivery::growth::await_dead_letters(&fixture, 2);
+    let range = json!({ "partition": 0, "start_offset": 1, "end_offset": 2 });
+    let scope = json!({ "dead_letter_topic": "t.g.dlq", "ranges": [range] });
+    let body = json!({ "topic": "t", "scope": scope });
+    assert_eq!(fixture.post("/v1/groups/g/dead-letters:discard", body)["discarded"], 1);
+    assert_kept(&fixture, "t.g.dlq");
+}

@@ -187,7 +187,7 @@ fn explain_connect_error(
         _ => return Failure::new(error.to_string()),
     };
     let remedy = remedy.unwrap_or(match (profile.uses_tls(), profile.has_login()) {
-        (false, false) => "if the broker requires TLS or authentication, pass --profile; the environment applies only to the cluster that it names",
+        (false, false) => "if the broker requires TLS or authentication, pass --profile, or --auth-user and --auth-password-file; credentials in the environment apply only to the cluster that it names",
         (false, true) => "if the broker requires TLS, pass --tls or --ca-file",
         (true, false) if profile.certificate_file.is_some() => "check that the common name of the client certificate is a user, and that the broker sets tls_client_ca_file",
         (true, false) => "if the broker requires authentication, pass --profile or --auth-user; if the port does not use TLS, pass --tls=false",

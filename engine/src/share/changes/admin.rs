@@ -21,6 +21,9 @@ use crate::time::Monotonic;
 
 const LISTED_KEYS_MAX: u32 = 10_000;
 
+/// [`failed_head`] passes over at most this many delayed messages.
+const JOINED_MAX: usize = 256;
+
 /// [`ready`] counts at most this many due messages, and as many lanes.
 const COUNTED_READY_MAX: usize = 16_384;
 
@@ -165,7 +168,10 @@ fn key_state(listed: &PausedKey, reason: Reason, state: &State) -> KeyState {
 
 /// The offset of the failed or lost message that blocks `key`.
 pub fn failed_head(state: &State, key: KeyHash) -> Option<u64> {
-    let offset = state.parked.first_of(key)?;
+    // Earlier delayed messages may have joined the key since the failure.
+    let first = state.parked.first_of(key)?;
+    let mut queue = state.parked.queue(key, first).take(JOINED_MAX);
+    let offset = queue.find(|offset| state.parked.reason(*offset) != Some(Reason::Delayed))?;
     match state.parked.get(offset)?.reason {
         Reason::Delayed | Reason::Waiting => None,
         // The lane may have earlier messages, and a repeated skip of their dead letter must not skip the gap.

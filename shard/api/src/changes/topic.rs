@@ -194,6 +194,12 @@ impl TopicPreview<'_> {
             Wait::Continues => bytes.map(|_| "for which retention.bytes does not wait"),
             Wait::None => None,
         };
+        if wait == Wait::Continues && age_ms.is_some() {
+            self.report.note(format!(
+                "the retention of {name} still waits for the messages that groups have not finished; if retention.ms is a promise \
+                 to delete, also set corelog.retention.wait=false"
+            ));
+        }
         if let Some(fate) = fate {
             self.add_unprotected(fate).await;
             if !has_counted_dead_letters {

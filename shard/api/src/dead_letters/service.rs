@@ -29,7 +29,7 @@ use corelog_engine::share::{
 use corelog_engine::tenant::{GroupAccess, TopicAccess};
 use corelog_net::operations::PagePosition;
 use corelog_net::operations::dead_letters::{
-    CorrectionRequest, CountedEnds, DeadLetterEntry, DeadLetterPage, DeadLetterQuery,
+    CorrectionRequest, CountedRanges, DeadLetterEntry, DeadLetterPage, DeadLetterQuery,
     DeadLetterRequest, RedriveRequest, Selection,
 };
 use corelog_net::operations::groups::is_assigned;
@@ -106,12 +106,14 @@ impl Scope {
         self.is_pending_complete.then_some(self.known_pending)
     }
 
-    /// Excludes the records that were stored after a dry run.
-    fn limited_to(mut self, counted: Option<&CountedEnds>) -> Self {
-        if let Some(ends) = counted {
+    /// Excludes the records that a dry run has not counted.
+    fn limited_to(mut self, counted: Option<&CountedRanges>) -> Self {
+        if let Some(counted) = counted {
             for ((start, end), index) in self.ranges.iter_mut().zip(0..) {
-                let counted_end = ends.get(&PartitionIndex(index)).unwrap_or(start);
-                *end = (*counted_end).min(*end).max(*start);
+                let range = counted.get(&PartitionIndex(index)).copied();
+                let (counted_start, counted_end) = range.unwrap_or_default();
+                *start = counted_start.min(*end).max(*start);
+                *end = counted_end.min(*end).max(*start);
             }
         }
         self
