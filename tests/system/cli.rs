@@ -1103,7 +1103,7 @@ fn lowering_the_retention_of_stored_messages_warns() {
     let warns = |change: &str| {
         let output = shell.try_run(&format!("topic alter t {change}"), "");
         assert!(output.status.success(), "{output:?}");
-        String::from_utf8_lossy(&output.stderr).contains("deleted before their delivery")
+        String::from_utf8_lossy(&output.stderr).contains("can be deleted before its delivery")
     };
     shell.run("topic create t", "");
     assert!(!warns("-c retention.ms=12h"));

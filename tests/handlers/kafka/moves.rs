@@ -209,6 +209,8 @@ fn replication_factor_is_lowered_as_far_as_the_settings_allow() {
         replace_settings(&mut kafka, setting);
         let code = start_reassignment(&mut kafka, &indexes, &[1]);
         assert_eq!(code, ErrorCode::INVALID_REPLICATION_FACTOR, "{setting:?}");
+        let reset = json!({ "settings": { "corelog.durability": null } });
+        fixture.call("PATCH", "/v1/topics/orders", &reset);
     }
     let code = start_reassignment(&mut kafka, &[0, 1], &[9]);
     assert_eq!(code, ErrorCode::INVALID_REPLICA_ASSIGNMENT);

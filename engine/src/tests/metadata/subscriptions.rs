@@ -312,7 +312,7 @@ fn group_settings_override_the_topic_and_are_validated() {
         assert_eq!((policy.attempts_max, policy.deadline_ms), expected);
     }
     for settings in [
-        "corelog.order=key",
+        "corelog.order=keys",
         "corelog.retry.max.attempts=0",
         "corelog.lease.max.ms corelog.lease.max.ms",
         "share.session.timeout.ms=5000",

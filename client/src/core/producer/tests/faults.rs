@@ -259,7 +259,7 @@ proptest! {
                 Ok(receipt) => {
                     prop_assert!(is_stored);
                     let id = receipt.message_id.unwrap();
-                    prop_assert_eq!(id.0, SEED + u128::from(outcome.id.0));
+                    prop_assert_eq!(id, MessageId::generate(SEED, outcome.id.0));
                     prop_assert!(harness.broker.message_ids.contains(&id.to_string()));
                 }
                 Err(PublishError::Failed(failure)) => prop_assert!(!is_stored, "{failure}"),
