@@ -96,6 +96,9 @@ fn discard_spares_the_dead_letters_before_its_scope() {
     let range = json!({ "partition": 0, "start_offset": 1, "end_offset": 2 });
     let scope = json!({ "dead_letter_topic": "t.g.dlq", "ranges": [range] });
     let body = json!({ "topic": "t", "scope": scope });
-    assert_eq!(fixture.post("/v1/groups/g/dead-letters:discard", body)["discarded"], 1);
+    assert_eq!(
+        fixture.post("/v1/groups/g/dead-letters:discard", body)["discarded"],
+        1
+    );
     assert_kept(&fixture, "t.g.dlq");
 }

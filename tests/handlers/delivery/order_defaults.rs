@@ -236,11 +236,17 @@ fn paused_key_is_skipped_although_an_earlier_delayed_message_has_joined_it() {
     publish_delayed(&fixture, "a", "reminder");
     fixture.publish("t", &[("a", "a1"), ("a", "a2")]);
     fixture.nack("g", &fixture.lease("g", "t", 1), "permanent", "bug");
-    fixture.cluster.clock.advance(Duration::from_millis(HOUR_MS));
+    fixture
+        .cluster
+        .clock
+        .advance(Duration::from_millis(HOUR_MS));
     fixture.settle("g", "return", &fixture.lease("g", "t", 1), json!({}));
 
     let key = json!({ "topic": "t", "message_key": "a" });
-    assert_eq!(fixture.post("/v1/groups/g/keys:skip", key)["skipped"][0]["offset"], 1);
+    assert_eq!(
+        fixture.post("/v1/groups/g/keys:skip", key)["skipped"][0]["offset"],
+        1
+    );
     for payload in ["reminder", "a2"] {
         let leased = fixture.lease("g", "t", 1);
         assert_eq!(payloads(&leased), [payload]);

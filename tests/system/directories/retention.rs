@@ -30,7 +30,10 @@ fn finalization_lists_the_groups_that_then_hold_their_data() {
         .arg(&bootstrap)
         .output();
     let notes = String::from_utf8(shortened.unwrap().stderr).unwrap();
-    assert!(notes.contains("can be deleted before its delivery"), "{notes}");
+    assert!(
+        notes.contains("can be deleted before its delivery"),
+        "{notes}"
+    );
     let arguments = [
         "cluster",
         "finalize-upgrade",
