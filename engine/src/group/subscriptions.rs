@@ -37,7 +37,7 @@ const LOST_PARTITION_BYTES: usize = 64;
 /// An append ends with the record that reaches this size, in bytes.
 const APPEND_BYTES_MAX: usize = 256 << 10;
 
-/// The time that members get to commit in an added partition, in milliseconds. Members that never commit then choose their
+/// The time that running members get to commit in an added partition, in milliseconds. Members that never commit then choose their
 /// position there as in any other partition, instead of reading it from its start after every rebalance.
 const FIRST_COMMIT_WAIT_MS: u64 = 3_600_000;
 
@@ -118,6 +118,9 @@ pub(super) struct Subscription {
     /// The partition count to which the topic had grown at some time, while the group had no commit.
     #[cbor(skip)]
     grown: Option<(u32, Monotonic)>,
+    /// The first partition that counts as added for the members that an earlier coordinator had.
+    #[cbor(skip)]
+    first_inherited: Option<u32>,
 }
 
 /// The subscriptions of a group.
@@ -149,6 +152,7 @@ impl Subscription {
             commit_time_ms: 0,
             overdue_at: None,
             grown: None,
+            first_inherited: None,
         }
     }
 
@@ -229,17 +233,9 @@ impl Group {
     /// Whether the group was reading the topic before this partition existed.
     pub(super) fn is_added_later(&self, id: PartitionId) -> bool {
         self.subscriptions.get(id.topic).is_some_and(|found| {
-            self.continues(found.usage) && id.partition.get() >= found.partitions
+            let first_added = found.first_inherited.unwrap_or(found.partitions);
+            found.usage != Usage::Evicted && id.partition.get() >= first_added
         })
-    }
-
-    /// Whether the next reader continues a subscription. The members of a group without commits choose their own start.
-    fn continues(&self, usage: Usage) -> bool {
-        match usage {
-            Usage::Read => true,
-            Usage::Unread(_) => !self.offsets.is_empty(),
-            Usage::Evicted => false,
-        }
     }
 
     /// Updates the subscriptions if the members have changed.
@@ -276,6 +272,7 @@ impl Group {
         for (topic, subscription) in &mut self.subscriptions.topics {
             if subscription.usage == Usage::Read && !(has_members && read.contains(topic)) {
                 subscription.usage = Usage::Unread(stopped_ms);
+                subscription.first_inherited = None;
                 self.subscriptions.unstored.insert(*topic);
             }
         }
@@ -309,7 +306,7 @@ impl Group {
             && let Some(subscription) = self.subscriptions.get_mut(topic.id)
         {
             let first_added = (0..subscription.partitions).find(|index| map.epoch_of(*index) > 0);
-            subscription.partitions = first_added.unwrap_or(subscription.partitions);
+            subscription.first_inherited = first_added;
         }
     }
 
@@ -319,10 +316,9 @@ impl Group {
         match self.subscriptions.usage(topic.id) {
             Some(Usage::Read) => {}
             Some(previous) => {
-                let continues = self.continues(previous);
                 self.change_subscription(topic.id, |subscription| {
                     subscription.usage = usage;
-                    if !continues {
+                    if previous == Usage::Evicted {
                         subscription.partitions = partitions;
                     }
                 });
@@ -388,6 +384,8 @@ impl Group {
             let mut is_outdated = !subscription.is_stored;
             subscription.grown = match subscription.grown {
                 _ if has_commits || count <= subscription.partitions => None,
+                // A stopped group has not had the chance to read the added partitions.
+                _ if subscription.usage != Usage::Read => None,
                 None => Some((count, now)),
                 Some((grown, at)) if now.ms_since(at) >= FIRST_COMMIT_WAIT_MS => {
                     subscription.partitions = subscription.partitions.max(grown);

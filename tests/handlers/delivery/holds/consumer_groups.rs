@@ -119,12 +119,22 @@ fn running_group_without_a_commit_reads_an_added_partition_from_its_start() {
     publish_to(&fixture, 1, "added");
     member.wait_for_both_partitions();
     assert_eq!(payloads(&member.fetch("latest")), ["added"]);
+}
 
-    fixture.post(
-        "/v1/groups/g/members:leave",
-        json!({ "member_id": member.joined["member_id"] }),
-    );
-    assert!(Member::join(&fixture).fetch("latest").is_empty());
+#[test]
+fn stopped_group_without_a_commit_reads_an_added_partition_from_its_start() {
+    let mut fixture = Fixture::standalone();
+    fixture.create_topic("t", 1, json!({}));
+    visit(&fixture, "g", &["t"]);
+    grow(&fixture, "t", 2);
+    publish_to(&fixture, 1, "added");
+    restart_after(&mut fixture, Duration::ZERO);
+    let clock = fixture.cluster.clock;
+    for _ in 0..2 {
+        clock.jump(Duration::from_mins(61));
+        clock.advance(Duration::from_secs(2));
+    }
+    assert_eq!(payloads(&Member::join(&fixture).fetch("latest")), ["added"]);
 }
 
 #[test]
