@@ -94,7 +94,11 @@ class Broker:
         self.profile, self.log = directory / f"profile-{self.id}", directory / f"broker-{self.id}.log"
         self.dumps, self.counting_since = 0, 0.0
         flags = [f"--data-dir={directory}/broker-{self.id}", f"--broker-id={self.id}", "--cores=1", "--io-backend=epoll"]
-        flags += [f"--kafka-listen=127.0.0.1:{self.kafka_port}", f"--http-listen=127.0.0.1:{self.http_port}", "--authentication=optional"]
+        flags += [
+            f"--kafka-listen=127.0.0.1:{self.kafka_port}",
+            f"--http-listen=127.0.0.1:{self.http_port}",
+            "--authentication=optional",
+        ]
         if peers is not None:
             flags += [f"--zone={self.zone}", f"--peer-listen=127.0.0.1:{self.peer_port}", "--balance-replicas=false"]
             # Otherwise all brokers would pin their core to the same CPU.
