@@ -168,6 +168,9 @@ pub fn skip_matching_page(body: &api::SkipMatchingRequest) -> Result<PositionPag
             only.len()
         )));
     }
+    for position in body.only.iter().flatten() {
+        validate_offset(position.offset)?;
+    }
     PositionPage::parse(body.page_token.as_deref(), None, PAGE_SIZE_DEFAULT)
 }
 

@@ -244,7 +244,8 @@ fn failing_group_leaves_its_backlog_in_the_topic() {
     });
     assert_eq!(jobs.fetch(), Vec::<Value>::new());
     let dead_lettered = jobs.state()["dead_lettered"].as_u64().unwrap();
-    assert!(dead_lettered <= 7 * BATCH as u64, "{dead_lettered}");
+    // The dead letters before and after the creation of their topic each have an allowance of just over three batches.
+    assert!(dead_lettered <= 10 * BATCH as u64, "{dead_lettered}");
 
     jobs.await_dead_letters();
     jobs.remedy(Worker::Rejects);

@@ -58,6 +58,16 @@ fn apply_prunes_a_source_before_its_dead_letters() {
 }
 
 #[test]
+fn file_that_omits_the_stored_wait_keeps_it() {
+    let fixture = &Fixture::standalone();
+    fixture.create_topic("t", 1, json!({}));
+    let longer = apply(r#"topics.t.retention.ms = "7d""#);
+    assert_prints(fixture, &longer, 0, "applied 1 change");
+    assert_prints(fixture, &format!("{longer} --check"), 0, "");
+    assert_prints(fixture, "corelog export", 0, "retention.wait = true");
+}
+
+#[test]
 fn commands_and_apply_ask_the_same_question() {
     let fixture = &Fixture::standalone();
     fixture.create_topic("t", 1, json!({}));
